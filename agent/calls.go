@@ -35,7 +35,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 		Memory:      a.memory,
 	})
 	a.streams = subscribe.NewClient(a.conns.Dial)
-	a.router = rpcroute.NewRouter(cfg.Node.Datacenter, a.conns, rpcroute.RouterOptions{
+	a.router = rpcroute.New(cfg.Node.Datacenter, a.conns, rpcroute.Options{
 		HoldTimeout: cfg.Limits.RPCHoldTimeout,
 		Rate:        cfg.Limits.RPCRate,
 		Burst:       cfg.Limits.RPCMaxBurst,

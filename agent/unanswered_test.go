@@ -22,7 +22,7 @@ func TestServersAreAway(t *testing.T) {
 	t.Parallel()
 	answering := func(err error) func(*testing.T) string {
 		return func(t *testing.T) string {
-			s, failed := rpcserver.NewServer(rpcserver.ServerConfig{Table: rpcserver.Table{"ACL.TokenRead": {
+			s, failed := rpcserver.New(rpcserver.Config{Table: rpcserver.Table{"ACL.TokenRead": {
 				Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return err },
 			}}})
 			if failed != nil {
@@ -73,7 +73,7 @@ func TestServersAreAway(t *testing.T) {
 				t.Parallel()
 				pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 				defer pool.Close()
-				router := rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{HoldTimeout: 50 * time.Millisecond})
+				router := rpcroute.New("dc1", pool, rpcroute.Options{HoldTimeout: 50 * time.Millisecond})
 				if !row.unknown {
 					router.SetServers(dc, []rpcclient.Target{{Addr: "127.0.0.1:1", Datacenter: dc, Name: "gone"}})
 					router.SetServers(dc, nil)

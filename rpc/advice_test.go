@@ -49,7 +49,7 @@ func TestAdviceForRefusedRole(t *testing.T) {
 			must(err)
 			var serverLog, callerLog book
 			echoByte := func(c net.Conn, _ rpcserver.Peer) { io.Copy(c, c); c.Close() }
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS, Log: serverLog.logger(), Raft: echoByte})
+			_, target := rpctest.Serve(t, rpcserver.Config{TLS: serverTLS, Log: serverLog.logger(), Raft: echoByte})
 			target.Datacenter = dc
 			p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: callerTLS, Log: callerLog.logger()})
 			defer p.Close()
@@ -85,7 +85,7 @@ func TestAdviceForWrongClock(t *testing.T) {
 	good := rpctest.NewCA(t)
 	serverTLS, serverClock := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
 	serverClock.Ahead.Store(int64(36 * time.Hour))
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS})
+	_, target := rpctest.Serve(t, rpcserver.Config{TLS: serverTLS})
 	p := rpctest.Pool(t, rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)))
 	advice := regexp.MustCompile(`compare the clocks, and its dates .*our clock says .*renew it .* or fix whichever clock is wrong`)
 	if err := call(t, p, target, ""); err == nil || !advice.MatchString(err.Error()) {

@@ -46,7 +46,7 @@ const payload = 100
 
 func BenchmarkCall100(b *testing.B) {
 	serverTLS, clientTLS := strict(b)
-	_, target := rpctest.Serve(b, rpcserver.ServerConfig{TLS: serverTLS})
+	_, target := rpctest.Serve(b, rpcserver.Config{TLS: serverTLS})
 	p := rpctest.Pool(b, clientTLS)
 	args, reply := rpctest.Echo{Bytes: make([]byte, payload)}, rpctest.Echo{}
 	measure(b, func() {
@@ -115,7 +115,7 @@ func BenchmarkRawTLS(b *testing.B) {
 
 func BenchmarkHandshake(b *testing.B) {
 	serverTLS, clientTLS := strict(b)
-	_, target := rpctest.Serve(b, rpcserver.ServerConfig{TLS: serverTLS, Limits: rpcserver.Limits{MaxConnsPerClient: -1}})
+	_, target := rpctest.Serve(b, rpcserver.Config{TLS: serverTLS, Limits: rpcserver.Limits{MaxConnsPerClient: -1}})
 	measure(b, func() {
 		p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: clientTLS})
 		if err := p.Call(context.Background(), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {

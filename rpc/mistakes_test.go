@@ -128,7 +128,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 			serverClock.Ahead.Store(int64(row.serverClock))
 			poolClock.Ahead.Store(int64(row.ours))
 			var serverLog, poolLog book
-			s, target := rpctest.Serve(t, rpcserver.ServerConfig{
+			s, target := rpctest.Serve(t, rpcserver.Config{
 				TLS: serverTLS, Log: serverLog.logger(), Raft: func(c net.Conn, _ rpcserver.Peer) { c.Close() },
 				NameOf: func(netip.Addr) string { return "web-7" },
 			})
@@ -239,7 +239,7 @@ func wantJoinTokenAdvice(t *testing.T, s *rpcserver.Server, p *rpcclient.Pool, c
 func TestFaultIsOver(t *testing.T) {
 	good := rpctest.NewCA(t)
 	serverTLS, _ := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: serverTLS})
 	poolTLS, _ := rpctest.Clocked(t, good.Stanza(nil, false, true, true), "dc1")
 	p := rpctest.Pool(t, poolTLS)
 	if call(t, p, target, "") == nil {
@@ -268,7 +268,7 @@ func TestFaultIsOverWhenTheServerStops(t *testing.T) {
 	poolTLS, _ := rpctest.Clocked(t, good.Stanza(nil, false, true, true), "dc1")
 	p := rpctest.Pool(t, poolTLS)
 	serverTLS, _ := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS})
+	_, target := rpctest.Serve(t, rpcserver.Config{TLS: serverTLS})
 	if call(t, p, target, "") == nil {
 		t.Fatal("a caller without a certificate was let in")
 	}
@@ -302,7 +302,7 @@ func TestMistakesOfOthers(t *testing.T) {
 			t.Run(row.name, func(t *testing.T) {
 				var log book
 				serverTLS, _ := rpctest.Clocked(t, row.server, "dc1")
-				s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS, Log: log.logger()})
+				s, target := rpctest.Serve(t, rpcserver.Config{TLS: serverTLS, Log: log.logger()})
 				c, err := net.Dial("tcp", target.Addr)
 				if err != nil {
 					t.Fatal(err)
@@ -378,7 +378,7 @@ func TestMistakesOfOthers(t *testing.T) {
 
 // What has nothing to do with encryption is no fault of this kind.
 func TestOtherFailuresAreNoFault(t *testing.T) {
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{})
+	s, target := rpctest.Serve(t, rpcserver.Config{})
 	p := rpctest.Pool(t, nil)
 	var remote rpc.RemoteError
 	if err := p.Call(rpctest.WithTimeout(t), target, "Bad.Error", rpctest.Echo{}, nil); !errors.As(err, &remote) {

@@ -20,7 +20,7 @@ func TestPoolRecheck(t *testing.T) {
 	authority := rpctest.NewCA(t)
 	stanza := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, true, true)
 	entered, gate := make(chan struct{}, 2), make(chan struct{})
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, stanza), Table: rpctest.Gated(entered, gate)})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, stanza), Table: rpctest.Gated(entered, gate)})
 
 	start := func(from tlsutil.Stanza) (*rpcclient.Pool, *tlsutil.Configurator, <-chan error) {
 		conf := rpctest.Configurator(t, from)
@@ -76,7 +76,7 @@ func TestPoolRecheck(t *testing.T) {
 func TestFirstCertificateEndsForbiddenPlaintext(t *testing.T) {
 	authority := rpctest.NewCA(t)
 	ready := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, ready)})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, ready)})
 	conf := rpctest.Configurator(t, tlsutil.Stanza{})
 	p := rpctest.Pool(t, conf)
 	p.SetTLSOnly(map[string]bool{target.Addr: true})
@@ -107,7 +107,7 @@ func TestVerifyIncomingTurnedOnUnderACall(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: conf, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: conf, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }})
 	p := rpctest.Pool(t, nil)
 	call := func() error { return p.Call(rpctest.WithTimeout(t), target, "For.Client", rpctest.Echo{}, nil) }
 	if err := call(); err != nil {

@@ -33,7 +33,7 @@ func TestCallAndErrors(t *testing.T) {
 	both := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	for name, stanza := range map[string]tlsutil.Stanza{"plaintext": {}, "TLS": both} {
 		t.Run(name, func(t *testing.T) {
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, stanza)})
+			_, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, stanza)})
 			p := rpctest.Pool(t, rpctest.Configurator(t, stanza))
 			var got rpctest.Echo
 			sent := rpctest.Echo{Text: strings.Repeat("x", 300), Bytes: []byte{0, 1, 0xff}}
@@ -59,7 +59,7 @@ func TestCallAndErrors(t *testing.T) {
 }
 
 func TestStream(t *testing.T) {
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.Config{})
 	c, err := rpctest.Pool(t, nil).Dial(rpctest.WithTimeout(t), target, rpc.ByteRPC)
 	if err != nil {
 		t.Fatal(err)
@@ -101,7 +101,7 @@ func TestStream(t *testing.T) {
 }
 
 func TestDeadlineAndCancel(t *testing.T) {
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.Config{})
 	p := rpctest.Pool(t, nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -155,7 +155,7 @@ func TestAccess(t *testing.T) {
 
 	for _, c := range callers {
 		t.Run(c.name, func(t *testing.T) {
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{
+			_, target := rpctest.Serve(t, rpcserver.Config{
 				TLS:      rpctest.Configurator(t, good.Stanza(server, c.incoming, false, false)),
 				AddrRole: func(netip.Addr) tlsutil.Role { return c.addr },
 			})
@@ -200,7 +200,7 @@ func TestPoolRefusesServers(t *testing.T) {
 		"no TLS at all":          {tlsutil.Stanza{}, "closed the connection"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, row.server)})
+			_, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, row.server)})
 			err := rpctest.Pool(t, rpctest.Configurator(t, client)).Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil)
 			if err == nil || !strings.Contains(err.Error(), row.reason) || !rpc.NotSent(err) {
 				t.Errorf("got %v (not sent: %v), want %q", err, rpc.NotSent(err), row.reason)
@@ -226,7 +226,7 @@ func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			snapshots := make(chan rpcserver.Peer, 1)
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{
+			_, target := rpctest.Serve(t, rpcserver.Config{
 				TLS:      rpctest.Configurator(t, row.server),
 				Snapshot: func(c net.Conn, peer rpcserver.Peer) { snapshots <- peer; c.Close() },
 			})
@@ -259,7 +259,7 @@ func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
 	for role, want := range map[string]bool{"server dc1": true, "server dc2": false, "client dc1": false, "cli dc1": false} {
 		t.Run(role, func(t *testing.T) {
 			got := make(chan struct{}, 1)
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{
+			_, target := rpctest.Serve(t, rpcserver.Config{
 				TLS:  rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
 				Raft: func(c net.Conn, _ rpcserver.Peer) { got <- struct{}{}; c.Close() },
 			})
@@ -283,7 +283,7 @@ func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
 }
 
 func TestManyCallers(t *testing.T) {
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{})
+	s, target := rpctest.Serve(t, rpcserver.Config{})
 	p := rpctest.Pool(t, nil)
 	var callers sync.WaitGroup
 	for i := range 64 {
@@ -336,9 +336,9 @@ func TestRecheckUnderCalls(t *testing.T) {
 		{stanza(next, next.Pair.Cert, srv), stanza(next, next.Pair.Cert, cli)},
 	}
 	serverTLS, clientTLS := rpctest.Configurator(t, steps[0].server), rpctest.Configurator(t, steps[0].client)
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: serverTLS})
 	p := rpctest.Pool(t, clientTLS)
-	router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+	router := rpcroute.New("dc1", p, rpcroute.Options{})
 	router.SetServers("dc1", []rpcclient.Target{target})
 
 	// A connection of the first rules, which the last ones must not leave open.
@@ -398,7 +398,7 @@ func TestRecheckUnderCalls(t *testing.T) {
 
 func TestFailover(t *testing.T) {
 	p := rpctest.Pool(t, nil)
-	router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+	router := rpcroute.New("dc1", p, rpcroute.Options{})
 	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: "dc9"}); !errors.Is(err, wire.ErrNoPath) {
 		t.Errorf("unknown datacenter: %v", err)
 	}
@@ -408,7 +408,7 @@ func TestFailover(t *testing.T) {
 	}
 	addr := dead.Addr().String()
 	dead.Close()
-	_, alive := rpctest.Serve(t, rpcserver.ServerConfig{})
+	_, alive := rpctest.Serve(t, rpcserver.Config{})
 	router.SetServers("dc1", []rpcclient.Target{{Addr: addr, Datacenter: "dc1", Name: "dead"}, alive})
 	for range 20 {
 		if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{}); err != nil {
@@ -418,7 +418,7 @@ func TestFailover(t *testing.T) {
 	if got := router.Servers("dc1")[0]; got.Name != "server" {
 		t.Errorf("the router still prefers %s", got.Name)
 	}
-	router = rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{HoldTimeout: 1})
+	router = rpcroute.New("dc1", p, rpcroute.Options{HoldTimeout: 1})
 	router.SetServers("dc2", []rpcclient.Target{{Addr: addr, Datacenter: "dc2", Name: "dead"}})
 	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
 		t.Errorf("datacenter without a server that answers: %v", err)
@@ -445,8 +445,8 @@ func TestKindsOfRemoteErrors(t *testing.T) {
 }
 
 func TestRateLimit(t *testing.T) {
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
-	router := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{Rate: 0.001, Burst: 2})
+	_, target := rpctest.Serve(t, rpcserver.Config{})
+	router := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{Rate: 0.001, Burst: 2})
 	router.SetServers("dc1", []rpcclient.Target{target})
 	for range 2 {
 		if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{}); err != nil {
@@ -465,7 +465,7 @@ func TestTableWithoutAccessIsRefused(t *testing.T) {
 		"no handler": {"A.B": {Access: wire.AllowAll}},
 		"no method":  {"A": {Access: wire.AllowAll, Handle: ok}},
 	} {
-		if _, err := rpcserver.NewServer(rpcserver.ServerConfig{Table: tbl}); err == nil {
+		if _, err := rpcserver.New(rpcserver.Config{Table: tbl}); err == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}
@@ -485,7 +485,7 @@ func (l *lastMoment) CodecDecodeSelf(d *codec.Decoder) {
 // same stream.
 func TestCancelAtTheLastMoment(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that what cancel starts runs last
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.Config{})
 	p := rpctest.Pool(t, nil)
 	for range 100 {
 		ctx, cancel := context.WithCancel(context.Background())
@@ -503,7 +503,7 @@ func TestCancelAtTheLastMoment(t *testing.T) {
 func TestSilenceBeforeTheBody(t *testing.T) {
 	t.Parallel()
 	limits := rpcserver.Limits{HandshakeTimeout: time.Second, IdleTimeout: 500 * time.Millisecond, RequestTimeout: time.Second}
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{Limits: limits})
+	s, target := rpctest.Serve(t, rpcserver.Config{Limits: limits})
 	header := append([]byte{0x82, 0xa3}, "Seq\x01\xadServiceMethod\xabStatus.Ping"...)
 	for name, sent := range map[string][]byte{
 		"first request":  append([]byte{rpc.ByteRPC}, header...),
@@ -584,7 +584,7 @@ func TestNoHotDialling(t *testing.T) {
 // reason.
 func TestRefusedCallerIsToldWhy(t *testing.T) {
 	authority := rpctest.NewCA(t)
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	_, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
 	p := rpctest.Pool(t, rpctest.Configurator(t, authority.Stanza(nil, false, true, true)))
 	for range 100 {
 		err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil)

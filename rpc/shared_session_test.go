@@ -85,10 +85,10 @@ func TestNoCallEndsTheSession(t *testing.T) {
 				}
 				return ctx.Err()
 			}}
-			s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+			s, target := rpctest.Serve(t, rpcserver.Config{Table: tbl})
 			p := rpcclient.NewPool(rpcclient.PoolConfig{ReplyBytes: replyBytes})
 			defer p.Close()
-			router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+			router := rpcroute.New("dc1", p, rpcroute.Options{})
 			router.SetServers("dc1", []rpcclient.Target{target})
 			p.SetRouter(nil, nil) // on a busy machine, the router would open a second connection and repeat the call there
 			other := make(chan error, 1)
@@ -136,7 +136,7 @@ func TestAnAbandonedAnswerIsDiscarded(t *testing.T) {
 		sent <- c.Reply(make([]byte, 2<<20))
 		return nil
 	}}}
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: tbl})
 	p := rpcclient.NewPool(rpcclient.PoolConfig{ReplyBytes: 1 << 10})
 	defer p.Close()
 	if err := p.Call(rpctest.WithTimeout(t), target, "Large.Answer", nil, nil); !rpc.Unfit(err) {
@@ -151,7 +151,7 @@ func TestAnAbandonedAnswerIsDiscarded(t *testing.T) {
 func TestABrokenStreamEndsAlone(t *testing.T) {
 	t.Parallel()
 	const ping = "\x82\xa3Seq\x01\xadServiceMethod\xabStatus.Ping"
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.Config{})
 	conn, err := net.Dial("tcp", target.Addr)
 	if err != nil {
 		t.Fatal(err)
@@ -202,7 +202,7 @@ func TestEchoesInErrorsMeanNothing(t *testing.T) {
 	failures := make(chan error, 1)
 	tbl := rpctest.Table()
 	tbl["Other.Fail"] = rpcserver.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return <-failures }}
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: tbl})
 	p := rpcclient.NewPool(rpcclient.PoolConfig{})
 	defer p.Close()
 	received := func(sent error) error {
@@ -248,9 +248,9 @@ func TestEchoOfAFilterIsNotRepeated(t *testing.T) {
 		_, err := filter.List("Text matches `(raft is already shutdown "+string(wire.ErrUnknownCaller)+"`", []rpctest.Echo{})
 		return err
 	}}
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: tbl})
 	p := rpctest.Pool(t, nil)
-	router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+	router := rpcroute.New("dc1", p, rpcroute.Options{})
 	router.SetServers("dc1", []rpcclient.Target{target})
 	p.SetRouter(nil, nil)
 	err := router.Call(rpctest.WithTimeout(t), wire.MethodTxnRead, nil, nil, rpcroute.CallOptions{})

@@ -27,7 +27,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 	good := rpctest.NewCA(t)
 	stanza := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
 	conf := rpctest.Configurator(t, stanza)
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: conf})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: conf})
 	begin := time.Now()
 
 	callOver := func(client tlsutil.Stanza) *rpcclient.Pool {
@@ -96,7 +96,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 // A peer needs no certificate to count as one without a post-quantum key exchange.
 func TestWithoutPostQuantum(t *testing.T) {
 	good := rpctest.NewCA(t)
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
 	for _, row := range []struct {
 		curves []tls.CurveID
 		want   []netip.Addr
@@ -115,7 +115,7 @@ func TestWithoutPostQuantum(t *testing.T) {
 // Who follows a server to TLS has not spoken plaintext with it.
 func TestFallbackIsCountedAsTLS(t *testing.T) {
 	good := rpctest.NewCA(t)
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
 	p := rpctest.Pool(t, rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false)))
 	if err := p.Call(rpctest.WithTimeout(t), target, "For.Client", rpctest.Echo{}, nil); err != nil {
 		t.Fatal(err)
@@ -141,7 +141,7 @@ func TestFallbackIsCountedAsTLS(t *testing.T) {
 // Raft in plaintext is open as long as its owner keeps it.
 func TestHandedConnectionsAreCounted(t *testing.T) {
 	taken := make(chan net.Conn, 1)
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{
+	s, target := rpctest.Serve(t, rpcserver.Config{
 		AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleServer },
 		Raft:     func(c net.Conn, _ rpcserver.Peer) { taken <- c },
 	})
@@ -170,7 +170,7 @@ func TestReportsWhileOthersConnect(t *testing.T) {
 	server := func(in bool) *tlsutil.Configurator {
 		return rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), in, false, false))
 	}
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: server(true), Raft: func(c net.Conn, _ rpcserver.Peer) { c.Close() }})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: server(true), Raft: func(c net.Conn, _ rpcserver.Peer) { c.Close() }})
 	p := rpctest.Pool(t, server(false)) // calls in plaintext until the server refuses that
 	report := func() {
 		s.Stats()

@@ -25,6 +25,11 @@ var arrows = []struct {
 	{"lictor/version", nil, "it is a fact, not a part"},
 	{"lictor/internal", nil, "small things know nothing of the parts that use them"},
 	{"lictor/rpc/wire", nil, "types as they are on the wire know nothing"},
+	{"lictor/rpc/internal", []string{"lictor/rpc", "lictor/tlsutil"}, "both ends use it"},
+	{"lictor/rpc/internal/rpctest", []string{"lictor/rpc", "lictor/test/harness/memnet", "lictor/tlsutil"}, "only tests use it"},
+	{"lictor/rpc/server", []string{"lictor/rpc", "lictor/tlsutil"}, "it serves a table of methods, and knows no method"},
+	{"lictor/rpc/client", []string{"lictor/rpc", "lictor/tlsutil"}, "it calls servers, and does not know where their addresses come from"},
+	{"lictor/rpc/probe", []string{"lictor/rpc", "lictor/tlsutil"}, "it tests a port, whoever asks"},
 	{"lictor/rpc/subscribe", []string{"lictor/rpc"}, "it is one protocol of the RPC port"},
 	{"lictor/rpc", []string{"lictor/tlsutil", "lictor/version"}, "rpc knows nothing of the agent and nothing of gossip"},
 	{"lictor/gossip", []string{"lictor/tlsutil", "lictor/version"}, "gossip knows nothing of the agent and nothing of rpc"},
@@ -216,7 +221,7 @@ func TestImportsPointDown(t *testing.T) {
 			if !slices.ContainsFunc(arrows[i].may, func(may string) bool { return below(imp, may) }) {
 				t.Errorf("%s imports %s: %s", path, imp, arrows[i].why)
 			}
-			if below(imp, "lictor/test") && !below(path, "lictor/test") && !strings.HasSuffix(path, "/servertest") {
+			if below(imp, "lictor/test") && !below(path, "lictor/test") && !strings.HasSuffix(path, "/servertest") && !strings.HasSuffix(path, "/rpctest") {
 				t.Errorf("%s imports %s: product code never imports tests", path, imp)
 			}
 		}

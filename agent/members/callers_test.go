@@ -49,7 +49,7 @@ func TestRolesInEachStateOfGossip(t *testing.T) {
 			}
 			d := members.NewDirectory(members.DirectoryConfig{
 				Datacenter: "dc1", LAN: lan.lookup(), Remote: wan.Members, LeftAt: func(string) time.Time { return state.leftAt },
-				Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Conns: conns,
+				Router: rpcroute.New("dc1", conns, rpcroute.Options{}), Conns: conns,
 			})
 			d.Refresh()
 			for _, ip := range []string{advertised, behindNAT} {

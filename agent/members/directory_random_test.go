@@ -101,7 +101,7 @@ func TestDirectoryEqualsATableOfAllMembers(t *testing.T) {
 	defer conns.Close()
 	d := members.NewDirectory(members.DirectoryConfig{
 		Datacenter: "dc1", LAN: withoutCopies{lan.lookup(), t}, Remote: wan.Members,
-		Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Conns: conns,
+		Router: rpcroute.New("dc1", conns, rpcroute.Options{}), Conns: conns,
 		LeftAt: func(name string) time.Time {
 			if leftLongAgo(name) {
 				return time.Now().Add(-time.Hour)

@@ -58,7 +58,7 @@ func TestDirectory(t *testing.T) {
 	wan[2].Tags = member("s1.dc3", "", 0, behindNAT).Tags
 	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { conns.Close() })
-	router := rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{})
+	router := rpcroute.New("dc1", conns, rpcroute.Options{})
 	router.SetServers("dc9", []rpcclient.Target{{Addr: "10.9.0.1:8300", Datacenter: "dc9", Name: "s1.dc9"}})
 	router.SetServers("dc8", nil)
 	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", NodeID: "id-me", LAN: lan.lookup(), Remote: wan.Members, Router: router, Conns: conns, LeftAt: func(name string) time.Time {
@@ -117,7 +117,7 @@ func TestWhoMayRunConsul(t *testing.T) {
 	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { conns.Close() })
 	d := members.NewDirectory(members.DirectoryConfig{
-		Datacenter: "dc1", LAN: lan.lookup(), Remote: wan.Members, Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Conns: conns,
+		Datacenter: "dc1", LAN: lan.lookup(), Remote: wan.Members, Router: rpcroute.New("dc1", conns, rpcroute.Options{}), Conns: conns,
 	})
 	d.Refresh()
 	for ip, want := range map[string]bool{"10.0.0.1": true, "10.0.0.2": false, "10.2.0.1": true, "10.2.0.2": false, "10.9.9.9": true} {
@@ -136,7 +136,7 @@ func TestStreamsReadable(t *testing.T) {
 			delete(lan[0].Tags, tag)
 		}
 	}
-	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", LAN: lan.lookup(), Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Conns: conns})
+	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", LAN: lan.lookup(), Router: rpcroute.New("dc1", conns, rpcroute.Options{}), Conns: conns})
 	for _, row := range []struct {
 		build  string
 		status serf.MemberStatus

@@ -84,7 +84,7 @@ func followSteps(t *testing.T, steps []string, agent string) {
 	if agent == "server of another datacenter" {
 		cfg = members.DirectoryConfig{Datacenter: "dc2", LAN: new(pool).lookup(), Remote: gossip.Members, Conns: conns}
 	}
-	cfg.Router = rpcroute.NewRouter(cfg.Datacenter, conns, rpcroute.RouterOptions{})
+	cfg.Router = rpcroute.New(cfg.Datacenter, conns, rpcroute.Options{})
 	d := members.NewDirectory(cfg)
 	for _, step := range steps {
 		if agent == "restarted client" {
@@ -167,7 +167,7 @@ func TestNoAdviceAgainstRestoredServers(t *testing.T) {
 		gossip := gossipOf("s1=A "+newServer, "dc1")
 		home := members.NewHome(members.HomeMemory{Cluster: "A", Servers: []members.HomeServer{{Name: "s1", ID: "s1"}}})
 		d := members.NewDirectory(members.DirectoryConfig{
-			Datacenter: "dc1", LAN: gossip.lookup(), Home: home, Conns: conns, Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}),
+			Datacenter: "dc1", LAN: gossip.lookup(), Home: home, Conns: conns, Router: rpcroute.New("dc1", conns, rpcroute.Options{}),
 		})
 		var log strings.Builder
 		record := d.HomeRecorder(t.Context(), "", func() {}, hclog.New(&hclog.LoggerOptions{Output: &log}))

@@ -308,7 +308,7 @@ func TestWaitingQueriesMove(t *testing.T) {
 // A client of Lictor takes the answer of a server that is behind, and calls another server next.
 func TestClientsLeaveAServerThatIsBehind(t *testing.T) {
 	withTrio(t, func(t *testing.T, s *trio) {
-		router := rpcroute.NewRouter("dc1", s.c.Pool, rpcroute.RouterOptions{})
+		router := rpcroute.New("dc1", s.c.Pool, rpcroute.Options{})
 		router.SetServers("dc1", []rpcclient.Target{s.b.Target, s.c.Target})
 		router.Avoid("dc1", "c")
 		readThenUse := func(want *servertest.Node) {

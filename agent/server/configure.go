@@ -113,7 +113,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 			Node: s.Node, DataDir: s.DataDir, HoldTimeout: s.RPCHoldTimeout, Dial: a.snapshotDialer(s.Datacenter), OnLimit: a.OnLimit,
 		},
 		Backup: s.Reloadable.Backup,
-		Port: rpcserver.ServerConfig{
+		Port: rpcserver.Config{
 			Limits: rpcLimits(s.Reloadable.Port), Log: a.Log.Named("rpc"),
 			AddrRoles: a.Directory.Roles, NameOf: a.Directory.Name, MayRunConsul: a.Directory.MayRunConsul, Gossip: a.Areas.Accept,
 			Open: a.gossipAcceptsPlaintext, Memory: a.Memory, OnLimit: a.OnLimit, Conns: a.OpenConns, Calls: a.OpenCalls,

@@ -24,7 +24,7 @@ func (s *trio) cutOff(n *servertest.Node) {
 
 // clientOf returns the router of a client agent that knows two servers, and uses the first.
 func (s *trio) clientOf(first, second *servertest.Node, hold time.Duration) *rpcroute.Router {
-	router := rpcroute.NewRouter("dc1", s.c.Pool, rpcroute.RouterOptions{HoldTimeout: hold})
+	router := rpcroute.New("dc1", s.c.Pool, rpcroute.Options{HoldTimeout: hold})
 	router.SetServers("dc1", []rpcclient.Target{first.Target, second.Target})
 	router.Avoid("dc1", second.Target.Name)
 	return router

@@ -35,7 +35,7 @@ func startLone(t *testing.T, dir string, gossip ...serf.Member) *Server {
 		t.Fatal(err)
 	}
 	cfg := Config{Datacenter: "dc1", RaftLog: l, AgentParts: AgentParts{
-		NodeID: "a", Log: log, Router: rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{}),
+		NodeID: "a", Log: log, Router: rpcroute.New("dc1", nil, rpcroute.Options{}),
 		Lookup: members.List(func() []serf.Member { return gossip }),
 	}}
 	cfg.Leader.Log, cfg.Leader.Bootstrap = log, true

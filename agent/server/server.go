@@ -50,7 +50,7 @@ type Config struct {
 	Leader    leader.Config
 	Snapshots snapshots.Config
 	Backup    backup.Settings
-	Port      rpcserver.ServerConfig
+	Port      rpcserver.Config
 	ACL       access.Settings
 	Trust     trust.Settings
 
@@ -100,7 +100,7 @@ func New(cfg Config) (s *Server, err error) {
 		return nil, err
 	}
 	cfg.Port.Table, cfg.Port.TLS = s.Table(), cfg.TLS
-	s.RPC, err = rpcserver.NewServer(cfg.Port)
+	s.RPC, err = rpcserver.New(cfg.Port)
 	if err != nil {
 		if s.Raft != nil {
 			s.Stop()

@@ -22,7 +22,7 @@ func TestFirstGossipKeys(t *testing.T) {
 	reconcilerIn := func(dc string, wan *gossip.Pool) *Reconciler {
 		return New(Config{
 			Settings: func() *Settings { return &Settings{Self: enroll.Agent{Datacenter: dc, Domain: "consul"}} },
-			WAN:      wan, Router: rpcroute.NewRouter(dc, nil, rpcroute.RouterOptions{}), Log: hclog.NewNullLogger(),
+			WAN:      wan, Router: rpcroute.New(dc, nil, rpcroute.Options{}), Log: hclog.NewNullLogger(),
 		})
 	}
 	for name, row := range map[string]struct {

@@ -67,7 +67,7 @@ func TestAgentTokenIsReplacedAfterAFailure(t *testing.T) {
 			}
 			d := New(Config{
 				Settings: func() *Settings { return cfg }, DeadAgentToken: func() string { return "deleted" },
-				LAN: lonePool(t), Router: rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{}), Log: hclog.NewNullLogger(),
+				LAN: lonePool(t), Router: rpcroute.New("dc1", nil, rpcroute.Options{}), Log: hclog.NewNullLogger(),
 				ReplaceTLS: func(func() error) error { return failIn("the certificate") },
 				FollowCluster: func(Lowering) error {
 					err := failIn("the reload")

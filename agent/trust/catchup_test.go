@@ -43,7 +43,7 @@ func serverAtStep(t *testing.T, step wire.SecureStep) *Reconciler {
 	t.Cleanup(func() { lan.Shutdown() })
 	cfg := &Settings{Enrolled: true, Step: step.String()}
 	return New(Config{
-		Settings: func() *Settings { return cfg }, LAN: lan, Router: rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{}),
+		Settings: func() *Settings { return cfg }, LAN: lan, Router: rpcroute.New("dc1", nil, rpcroute.Options{}),
 		Server: raftPeers{}, AutoEncrypt: &AutoEncrypt{}, Log: log,
 	})
 }

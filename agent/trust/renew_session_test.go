@@ -63,7 +63,7 @@ func TestRenewalOverTheSession(t *testing.T) {
 		must(t, err)
 		pool, target := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf}), rpcclient.Target{Addr: fmt.Sprint("127.0.0.1:", s.port), Datacenter: "dc1", Name: "s1"}
 		defer pool.Close()
-		router := rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{})
+		router := rpcroute.New("dc1", pool, rpcroute.Options{})
 		router.SetServers("dc1", []rpcclient.Target{target})
 		must(t, pool.Call(t.Context(), target, wire.MethodStatusPing, wire.Empty{}, nil))
 		rec := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: pool, Router: router, Log: hclog.NewNullLogger()})

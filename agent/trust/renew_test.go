@@ -100,7 +100,7 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 		defer conns.Close()
 		rec := New(Config{
 			Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: conns, CloseRefused: func() {},
-			Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Log: hclog.NewNullLogger(),
+			Router: rpcroute.New("dc1", conns, rpcroute.Options{}), Log: hclog.NewNullLogger(),
 		})
 		rec.revoked.applyList(rec, &wire.SecurePlanReply{})
 		r := rec.memberRenewal()
@@ -132,7 +132,7 @@ func TestRenewalAfterTheClockWasSetBack(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(issuedAt) - setBack)
 			server := &failingServer{err: wire.ErrNoLeader}
-			router := rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{})
+			router := rpcroute.New("dc1", nil, rpcroute.Options{})
 			rec := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Router: router, Server: server, Log: hclog.NewNullLogger()})
 			attendFor(t, rec, time.Millisecond, rec.memberDuties()...)
 			if got := server.renewals.Load(); got != want {

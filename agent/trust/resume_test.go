@@ -63,7 +63,7 @@ func startIssuerOf(t *testing.T, ca *tlsutil.Pair, node string, checkRenewal fun
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	s := &issuer{ca: ca, port: ln.Addr().(*net.TCPAddr).Port, token: authority.NewJoinToken(hash, "dc1", "consul"), checkRenewal: checkRenewal}
-	server, err := rpcserver.NewServer(rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{
+	server, err := rpcserver.New(rpcserver.Config{TLS: conf, Table: rpcserver.Table{
 		wire.MethodAuthorityJoin:  {Access: wire.AllowJoining, Handle: s.answer},
 		wire.MethodAuthorityRenew: {Access: wire.AllowJoining, Handle: s.answer},
 		wire.MethodStatusPing:     {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return nil }},

@@ -45,7 +45,7 @@ func simulateClient(t *testing.T, agents int, test func(*testing.T, *simulatedCl
 		c, conf := &simulatedClient{}, clientTLS(t)
 		conns := rpcclient.NewPool(rpcclient.PoolConfig{Dialer: c, TLS: conf})
 		defer conns.Close()
-		router := rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{})
+		router := rpcroute.New("dc1", conns, rpcroute.Options{})
 		var servers []rpcclient.Target
 		for i := 1; i <= 3; i++ {
 			servers = append(servers, rpcclient.Target{Addr: fmt.Sprintf("192.0.2.%d:8300", i), Datacenter: "dc1", Name: fmt.Sprint("s", i)})

@@ -80,7 +80,7 @@ func TestPlanIsAskedForSoonAfterATakeover(t *testing.T) {
 		}
 		f := &planWatch{rec: New(Config{
 			Settings: func() *Settings { return &Settings{} }, LAN: lan,
-			Router: rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{}), Call: call, Log: log,
+			Router: rpcroute.New("dc1", nil, rpcroute.Options{}), Call: call, Log: log,
 		})}
 		if got := f.round(t.Context()); got < want/2 || got > want*3/2 { // see jitter
 			t.Errorf("with a server of the build %s, the agent asks again after %s, want about %s", build, got, want)

@@ -90,7 +90,7 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 	if err != nil {
 		return in.Fail("Error: %s", err)
 	}
-	r := rpcprobe.Probe(in.Ctx, probe)
+	r := rpcprobe.Run(in.Ctx, probe)
 	if in.Ctx.Err() != nil {
 		return in.Fail("Interrupted")
 	}
@@ -126,7 +126,7 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 
 // stricterSettings warns which verify settings, if they were turned on, would refuse this
 // connection. The End of a verdict says which side has the setting: "here" (ours) or "there".
-func stricterSettings(r rpcprobe.ProbeResult) string {
+func stricterSettings(r rpcprobe.Result) string {
 	var failing []string
 	for _, v := range r.Verdicts {
 		onlyAffectsIncoming := v.Setting == "verify_incoming" && v.End == "here" // this command tests an outgoing connection
@@ -141,9 +141,9 @@ func stricterSettings(r rpcprobe.ProbeResult) string {
 }
 
 // loadConfig returns the settings for the test: those of the configuration, changed by the flags. It also sets c.autoEncrypt.
-func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpcprobe.ProbeConfig, error) {
+func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpcprobe.Config, error) {
 	tc := tlsutil.Config{Datacenter: "dc1", Domain: "consul"}
-	probe := rpcprobe.ProbeConfig{ServerName: c.serverName, Datacenter: strings.ToLower(c.dc), HTTPS: c.https, Timeout: c.timeout}
+	probe := rpcprobe.Config{ServerName: c.serverName, Datacenter: strings.ToLower(c.dc), HTTPS: c.https, Timeout: c.timeout}
 	port := serverPort
 	if c.https {
 		port = httpsPort
@@ -257,7 +257,7 @@ var behindNames = map[rpcprobe.Behind]string{
 }
 
 // checkReport returns the result for people.
-func checkReport(r rpcprobe.ProbeResult) string {
+func checkReport(r rpcprobe.Result) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s", r.Addr, behindNames[r.Behind])
 	if r.Err != "" {

@@ -28,7 +28,7 @@ func rpcPort(t *testing.T, s tlsutil.Stanza) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv, err := rpcserver.NewServer(rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{
+	srv, err := rpcserver.New(rpcserver.Config{TLS: conf, Table: rpcserver.Table{
 		"Status.Ping": {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return nil }},
 	}})
 	if err != nil {
@@ -116,7 +116,7 @@ key_file = "consul-client-dc1-0-key.pem"
 	}
 
 	got := clitest.Run(t, nil, nil, append([]string{"tls", "check", "-json"}, strings.Fields(flags+strict)...)...)
-	var r rpcprobe.ProbeResult
+	var r rpcprobe.Result
 	if err := json.Unmarshal([]byte(got.Out), &r); err != nil || got.Status != 0 || !r.Usable || !r.RequiresCert || r.Behind != rpcprobe.BehindRPC || len(r.Chain) != 1 {
 		t.Errorf("%v: %+v", err, got)
 	}

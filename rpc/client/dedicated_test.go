@@ -27,7 +27,7 @@ func TestFirstDialFallsBackToTLS(t *testing.T) {
 	authority := rpctest.NewCA(t)
 	cert := authority.Issue(t, tlsutil.RoleServer, "dc1")
 	peers := make(chan rpcserver.Peer, 1)
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{
+	_, target := rpctest.Serve(t, rpcserver.Config{
 		TLS:  rpctest.Configurator(t, authority.Stanza(cert, true, true, true)),
 		Raft: func(c net.Conn, peer rpcserver.Peer) { peers <- peer; c.Close() },
 	})

@@ -53,11 +53,11 @@ func TestIntroducer(t *testing.T) {
 	} {
 		for _, routed := range []bool{false, true} {
 			i := &introducer{willing: row.willing}
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{AddrRole: i.role})
+			_, target := rpctest.Serve(t, rpcserver.Config{AddrRole: i.role})
 			p := rpcclient.NewPool(rpcclient.PoolConfig{Introducer: i})
 			var err error
 			if routed {
-				r := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{HoldTimeout: time.Nanosecond})
+				r := rpcroute.New("dc1", p, rpcroute.Options{HoldTimeout: time.Nanosecond})
 				r.SetServers("dc1", []rpcclient.Target{target})
 				err = r.Call(rpctest.WithTimeout(t), row.method, &rpctest.Echo{}, &rpctest.Echo{}, rpcroute.CallOptions{})
 			} else {
@@ -103,10 +103,10 @@ func TestACallWaitsUntilGossipKnowsTheCaller(t *testing.T) {
 					}
 					return row.role
 				}
-				_, target := rpctest.ServeOn(t, ln, rpcserver.ServerConfig{AddrRole: role, Open: func() bool { return row.open }})
+				_, target := rpctest.ServeOn(t, ln, rpcserver.Config{AddrRole: role, Open: func() bool { return row.open }})
 				p := rpcclient.NewPool(rpcclient.PoolConfig{Dialer: rpctest.MemoryDialer{Network: network}, Introducer: &introducer{}})
 				defer p.Close()
-				r := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{HoldTimeout: hold})
+				r := rpcroute.New("dc1", p, rpcroute.Options{HoldTimeout: hold})
 				r.SetServers("dc1", []rpcclient.Target{target})
 				err = r.Call(t.Context(), row.method, &rpctest.Echo{}, &rpctest.Echo{}, rpcroute.CallOptions{})
 				if took := time.Since(begun); !errors.Is(err, row.want) || took < row.least || took > row.most {

@@ -28,7 +28,7 @@ func TestJoiningAgentMayOnlyJoin(t *testing.T) {
 		return c.Reply(nil)
 	}}
 	server := rpctest.Configurator(t, ca.Stanza(ca.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: methods, TLS: server})
+	s, target := rpctest.Serve(t, rpcserver.Config{Table: methods, TLS: server})
 	parsed, err := tlsutil.ParseCertificates(ca.Pair.Cert)
 	if err != nil {
 		t.Fatal(err)
@@ -78,7 +78,7 @@ func TestJoiningMethodsNeedTheirOwnConnection(t *testing.T) {
 	ca := rpctest.NewCA(t)
 	methods := rpcserver.Table{"For.Joining": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpcserver.Call) error { return c.Reply(nil) }}}
 	stanza := ca.Stanza(ca.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: methods, TLS: rpctest.Configurator(t, stanza)})
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: methods, TLS: rpctest.Configurator(t, stanza)})
 	if err := rpctest.Pool(t, rpctest.Configurator(t, stanza)).Call(rpctest.WithTimeout(t), target, "For.Joining", rpctest.Echo{}, nil); !errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("%v, want permission denied", err)
 	}
@@ -111,7 +111,7 @@ func TestCallOnSession(t *testing.T) {
 			return nil
 		}}
 		server := rpctest.Configurator(t, ca.Stanza(ca.Issue(t, row.serverRole, "dc1"), false, false, false))
-		s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: methods, TLS: server})
+		s, target := rpctest.Serve(t, rpcserver.Config{Table: methods, TLS: server})
 		p := rpctest.Pool(t, rpctest.Configurator(t, ca.Stanza(ca.Issue(t, tlsutil.RoleClient, "dc1"), false, row.overTLS, false)))
 		call := func() error {
 			return p.CallOnSession(rpctest.WithTimeout(t), target.Addr, row.target, "Count.Presented", rpctest.Echo{}, nil)

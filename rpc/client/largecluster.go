@@ -81,7 +81,7 @@ func (p *Pool) awaitDial(ctx context.Context, t Target, traits Traits) error {
 
 // awaitSlowConnection returns nil when the connection to t has answered, or the slow connection has had its time. It returns an error that
 // moves the call if the server in use is another one, and has a connection.
-func (p *Pool) awaitSlowConnection(ctx context.Context, r PoolRouter, t Target, traits Traits) error {
+func (p *Pool) awaitSlowConnection(ctx context.Context, r Router, t Target, traits Traits) error {
 	timeout := time.After(p.DialPatience())
 	for {
 		appeared, servers := r.ServerAppeared(), r.Servers(t.Datacenter)

@@ -62,7 +62,7 @@ func TestARequestLosesItsAnswer(t *testing.T) {
 			}
 			ln := sharedListener{socket, make(chan net.Conn, 1)}
 			die := func(context.Context, *rpcserver.Call) error { return (<-ln.conn).Close() }
-			_, target := rpctest.ServeOn(t, ln, rpcserver.ServerConfig{
+			_, target := rpctest.ServeOn(t, ln, rpcserver.Config{
 				TLS: conf, Table: rpcserver.Table{row.method: {Access: wire.AllowAll, Handle: die}},
 				Snapshot: func(conn net.Conn, _ rpcserver.Peer) { conn.Close() },
 			})

@@ -18,7 +18,7 @@ func TestRequestsNameTheirDatacenter(t *testing.T) {
 		}
 		return c.Reply(rpctest.Echo{Text: req.Datacenter})
 	}
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: rpcserver.Table{
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{
 		"Catalog.ListNodes": {Access: wire.AllowAll, Handle: heard}, "Secure.Status": {Access: wire.AllowAll, Handle: heard},
 	}})
 	p := rpctest.Pool(t, nil)

@@ -10,9 +10,9 @@ import (
 // This file has what a pool and its router tell each other. The pool finds out how the connections to servers are, and the router
 // decides where calls go.
 
-// PoolRouter is what a Pool needs of the part that chooses servers for its calls. Package route implements it. The pool holds no lock
+// Router is what a Pool needs of the part that chooses servers for its calls. Package route implements it. The pool holds no lock
 // while it calls these methods.
-type PoolRouter interface {
+type Router interface {
 	// Servers returns the servers of dc. The first one is in use.
 	Servers(dc string) []Target
 	// ServerAppeared returns a channel that is closed when a list next gets a new server, or a silent connection answers.
@@ -35,13 +35,13 @@ type Pinger interface {
 
 // routing has the arguments of SetRouter.
 type routing struct {
-	PoolRouter
+	Router
 	gossip Pinger
 }
 
 // SetRouter replaces the pool's router. Without one, calls stay on a silent connection. gossip lets a client agent of a large cluster
 // find out without a handshake whether a server is worth one. Both may be nil.
-func (p *Pool) SetRouter(r PoolRouter, gossip Pinger) {
+func (p *Pool) SetRouter(r Router, gossip Pinger) {
 	if r == nil {
 		p.router.Store(nil)
 		return
@@ -138,7 +138,7 @@ func (p *Pool) IsSilent(t Target) bool { return p.health.lookup(t).silent }
 func (p *Pool) ForgetHealth(t Target) { p.health.forget(t) }
 
 // noteSilent marks a server as silent, if it is in the router's list.
-func (p *Pool) noteSilent(r PoolRouter, t Target) {
+func (p *Pool) noteSilent(r Router, t Target) {
 	if isNews := slices.Contains(r.Servers(t.Datacenter), t) && !p.IsSilent(t); isNews {
 		p.health.update(t, func(s *serverHealth) { s.silent = true })
 		if p.logLimit.Allow("silent", t.Addr) {

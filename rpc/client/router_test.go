@@ -34,7 +34,7 @@ func TestInterruptedQueriesKeepTheirDeadline(t *testing.T) {
 				t.Parallel()
 				p := rpctest.Pool(t, nil)
 				var calls atomic.Int32
-				_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: rpcserver.Table{
+				_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{
 					"KVS.Get": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error {
 						var req wire.KeyRequest
 						if err := c.Decode(&req); err != nil {
@@ -47,7 +47,7 @@ func TestInterruptedQueriesKeepTheirDeadline(t *testing.T) {
 						return interrupt(p)
 					}},
 				}})
-				r := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{HoldTimeout: hold})
+				r := rpcroute.New("dc1", p, rpcroute.Options{HoldTimeout: hold})
 				r.SetServers(dc, []rpcclient.Target{target})
 				req := &wire.KeyRequest{QueryOptions: wire.QueryOptions{MinQueryIndex: 1, MaxQueryTime: wait}}
 				sent := *req
@@ -82,7 +82,7 @@ func TestADatacenterThatIsSilent(t *testing.T) {
 	}()
 	p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: rpctest.Configurator(t, rpctest.NewCA(t).Stanza(nil, false, true, false)), DialTimeout: time.Hour})
 	defer p.Close()
-	r := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{HoldTimeout: time.Second})
+	r := rpcroute.New("dc1", p, rpcroute.Options{HoldTimeout: time.Second})
 	r.SetServers("dc2", []rpcclient.Target{{Name: "a", Datacenter: "dc2", Addr: ln.Addr().String()}})
 	ctx := rpctest.WithTimeout(t)
 	if err := r.Call(ctx, "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) || ctx.Err() != nil {

@@ -26,7 +26,7 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 		arrived.Wait()
 		return nil
 	}}
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+	s, target := rpctest.Serve(t, rpcserver.Config{Table: tbl})
 	p := rpcclient.NewPool(rpcclient.PoolConfig{IdleTimeout: 200 * time.Millisecond})
 	defer p.Close()
 	ctx := rpctest.WithTimeout(t)

@@ -21,7 +21,7 @@ import (
 func TestTryOtherTLSSettings(t *testing.T) {
 	t.Parallel()
 	authority, other := rpctest.NewCA(t), rpctest.NewCA(t)
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{
+	_, target := rpctest.Serve(t, rpcserver.Config{
 		TLS: rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
 	})
 	cert := authority.Issue(t, tlsutil.RoleClient, "dc1")
@@ -57,9 +57,9 @@ func TestRehearsalOpensTheNextSession(t *testing.T) {
 		<-ctx.Done()
 		return ctx.Err()
 	}}
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverConf, Table: methods})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: serverConf, Table: methods})
 	p := rpctest.Pool(t, conf)
-	router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+	router := rpcroute.New("dc1", p, rpcroute.Options{})
 	router.SetServers("dc1", []rpcclient.Target{target})
 	query := &wire.KeyRequest{QueryOptions: wire.QueryOptions{MinQueryIndex: 1}}
 	go router.Call(t.Context(), wire.MethodKVSGet, query, nil, rpcroute.CallOptions{})
@@ -130,7 +130,7 @@ func TestRehearsalsThatLeaveTheSessionAlone(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			serverConf := rpctest.Configurator(t, row.server)
 			serverConf.RefuseRevoked(func(*x509.Certificate) bool { return row.revokesUs })
-			s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverConf})
+			s, target := rpctest.Serve(t, rpcserver.Config{TLS: serverConf})
 			p := rpctest.Pool(t, rpctest.Configurator(t, row.own))
 			callInPlaintext := func() {
 				t.Helper()

@@ -17,8 +17,8 @@ import (
 // our TLS settings could use it. client_probe_conn.go makes the connections, and client_probe_judge.go compares the findings with the
 // settings.
 
-// ProbeConfig configures a Probe. Zero fields mean the defaults in the comments.
-type ProbeConfig struct {
+// Config configures a Probe. Zero fields mean the defaults in the comments.
+type Config struct {
 	Addr string // host:port; required
 	// TLS has the settings that the probe uses and judges. The default has no CA and no
 	// certificate.
@@ -51,8 +51,8 @@ const (
 	BehindOther   Behind = "other"   // something else, or a port that closes every connection
 )
 
-// ProbeResult is the result of a Probe. "Here" means the agent with the settings of ProbeConfig.TLS, and "there" the probed agent.
-type ProbeResult struct {
+// Result is the result of a Probe. "Here" means the agent with the settings of ProbeConfig.TLS, and "there" the probed agent.
+type Result struct {
 	Addr      string
 	Reachable bool // a TCP connection could be opened
 	// Behind says what listens there. If that is not what the probe asked for, Err
@@ -117,7 +117,7 @@ type Verdict struct {
 	Why     string // why Pass is false
 }
 
-// Probe tests what a port accepts. On each connection it sends at most one Status.Ping, or a HEAD request if the port may be a
+// Run tests what a port accepts. On each connection it sends at most one Status.Ping, or a HEAD request if the port may be a
 // web server. It also tries connections that the settings of cfg.TLS would not allow, and then judges the results by those
 // settings.
 //
@@ -125,9 +125,9 @@ type Verdict struct {
 // the refused ones. They recognize a probe by its first and last connection, which present our certificate.
 //
 // Probe returns when it has finished. If ctx ends earlier, it returns the findings so far.
-func Probe(ctx context.Context, cfg ProbeConfig) ProbeResult {
+func Run(ctx context.Context, cfg Config) Result {
 	cfg.Timeout = cmp.Or(cfg.Timeout, 5*time.Second)
-	p := &prober{cfg: cfg, r: ProbeResult{Addr: cfg.Addr}}
+	p := &prober{cfg: cfg, r: Result{Addr: cfg.Addr}}
 	if p.cfg.TLS == nil {
 		var err error
 		p.cfg.TLS, err = tlsutil.New(tlsutil.Config{Datacenter: cfg.Datacenter, Domain: "consul"}, nil)
@@ -146,8 +146,8 @@ func Probe(ctx context.Context, cfg ProbeConfig) ProbeResult {
 
 // prober has the state of one Probe.
 type prober struct {
-	cfg   ProbeConfig
-	r     ProbeResult
+	cfg   Config
+	r     Result
 	chain []*x509.Certificate // the certificates that the server has sent in the last handshake
 }
 

@@ -24,15 +24,15 @@ import (
 	"lictor/tlsutil"
 )
 
-func probe(t *testing.T, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
+func probe(t *testing.T, c rpcprobe.Config) rpcprobe.Result {
 	t.Helper()
 	if c.Timeout == 0 {
 		c.Timeout = rpctest.Patience
 	}
-	return rpcprobe.Probe(rpctest.WithTimeout(t), c)
+	return rpcprobe.Run(rpctest.WithTimeout(t), c)
 }
 
-func passes(r rpcprobe.ProbeResult) map[string]bool {
+func passes(r rpcprobe.Result) map[string]bool {
 	m := map[string]bool{}
 	for _, v := range r.Verdicts {
 		m[v.Setting+" "+v.End] = v.Pass
@@ -61,10 +61,10 @@ func TestProbeOfServers(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			var log expect.Log
-			s, target := rpctest.Serve(t, rpcserver.ServerConfig{
+			s, target := rpctest.Serve(t, rpcserver.Config{
 				TLS: rpctest.Configurator(t, row.server), Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), NameOf: func(netip.Addr) string { return "member" },
 			})
-			r := probe(t, rpcprobe.ProbeConfig{Addr: target.Addr, TLS: strict})
+			r := probe(t, rpcprobe.Config{Addr: target.Addr, TLS: strict})
 			if r.Behind != rpcprobe.BehindRPC || !r.Reachable || r.Err != "" {
 				t.Fatalf("%+v", r)
 			}
@@ -112,8 +112,8 @@ func TestProbeOfServers(t *testing.T) {
 // Who has no certificate to show in the end is refused like anybody else.
 func TestRefusedProbeOfNobody(t *testing.T) {
 	good := rpctest.NewCA(t)
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	probe(t, rpcprobe.ProbeConfig{Addr: target.Addr, TLS: rpctest.Configurator(t, good.Stanza(nil, false, true, true))})
+	s, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	probe(t, rpcprobe.Config{Addr: target.Addr, TLS: rpctest.Configurator(t, good.Stanza(nil, false, true, true))})
 	expect.Eventually(t, "the probe's connections to be gone", func() bool { return s.Stats().Conns == 0 })
 	if c := s.Traffic().Total; c != (rpc.Counts{Refused: 3}) {
 		t.Errorf("the server counts %+v, want three refusals", c)
@@ -126,10 +126,10 @@ func TestRefusedProbeOfNobody(t *testing.T) {
 // What is wrong between a strict server and some clients.
 func TestProbeAsOthers(t *testing.T) {
 	good, evil := rpctest.NewCA(t), rpctest.NewCA(t)
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	_, plain := rpctest.Serve(t, rpcserver.ServerConfig{})
-	_, other := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc2"), false, true, true))})
-	_, ready := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
+	_, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	_, plain := rpctest.Serve(t, rpcserver.Config{})
+	_, other := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc2"), false, true, true))})
+	_, ready := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
 	both := append(append([]byte{}, good.Pair.Cert...), evil.Pair.Cert...)
 	ofEvil := evil.Stanza(evil.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
 	ofEvil.CAPEM = both
@@ -154,7 +154,7 @@ func TestProbeAsOthers(t *testing.T) {
 		{"another datacenter, no name wanted", other.Addr, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, false), true, "", []string{"verify_server_hostname here"}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			r := probe(t, rpcprobe.ProbeConfig{Addr: row.addr, TLS: rpctest.Configurator(t, row.client)})
+			r := probe(t, rpcprobe.Config{Addr: row.addr, TLS: rpctest.Configurator(t, row.client)})
 			if r.Usable != row.usable || !strings.Contains(r.Why, row.why) || row.why == "" && r.Why != "" {
 				t.Errorf("usable %v, why %q; want %v, %q", r.Usable, r.Why, row.usable, row.why)
 			}
@@ -177,10 +177,10 @@ func TestProbeAsOthers(t *testing.T) {
 
 	t.Run("by name", func(t *testing.T) {
 		conf := rpctest.Configurator(t, server)
-		if r := probe(t, rpcprobe.ProbeConfig{Addr: other.Addr, TLS: conf, Datacenter: "dc2"}); !r.NameOK || !r.Usable {
+		if r := probe(t, rpcprobe.Config{Addr: other.Addr, TLS: conf, Datacenter: "dc2"}); !r.NameOK || !r.Usable {
 			t.Errorf("dc2 asked for: %+v", r)
 		}
-		if r := probe(t, rpcprobe.ProbeConfig{Addr: other.Addr, TLS: conf, ServerName: "localhost"}); !r.NameOK || r.NameWanted != "localhost" {
+		if r := probe(t, rpcprobe.Config{Addr: other.Addr, TLS: conf, ServerName: "localhost"}); !r.NameOK || r.NameWanted != "localhost" {
 			t.Errorf("localhost asked for: %+v", r)
 		}
 	})
@@ -243,7 +243,7 @@ func TestProbeOfOthers(t *testing.T) {
 		{"one that closes, as HTTPS", shut, 0, true, rpcprobe.BehindOther, true, "does not support TLS"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			cfg := rpcprobe.ProbeConfig{Addr: row.addr, TLS: conf, Timeout: row.timeout, HTTPS: row.https}
+			cfg := rpcprobe.Config{Addr: row.addr, TLS: conf, Timeout: row.timeout, HTTPS: row.https}
 			begin, r := time.Now(), probe(t, cfg)
 			for cfg.Timeout != 0 && cfg.Timeout < rpctest.Patience/8 && !r.Reachable { // on a busy machine, the connection alone can take longer
 				cfg.Timeout *= 2
@@ -260,8 +260,8 @@ func TestProbeOfOthers(t *testing.T) {
 
 	t.Run("RPC as HTTPS", func(t *testing.T) {
 		for _, s := range []tlsutil.Stanza{{}, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)} {
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, s)})
-			if r := probe(t, rpcprobe.ProbeConfig{Addr: target.Addr, TLS: conf, HTTPS: true}); r.Behind != rpcprobe.BehindRPC || r.Err == "" || r.Usable {
+			_, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, s)})
+			if r := probe(t, rpcprobe.Config{Addr: target.Addr, TLS: conf, HTTPS: true}); r.Behind != rpcprobe.BehindRPC || r.Err == "" || r.Usable {
 				t.Errorf("got %+v", r)
 			}
 		}
@@ -271,7 +271,7 @@ func TestProbeOfOthers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), short)
 	defer cancel()
 	begin := time.Now()
-	if r := rpcprobe.Probe(ctx, rpcprobe.ProbeConfig{Addr: silent, Timeout: time.Hour}); r.Behind != rpcprobe.BehindSilence || time.Since(begin) > rpctest.Patience/2 {
+	if r := rpcprobe.Run(ctx, rpcprobe.Config{Addr: silent, Timeout: time.Hour}); r.Behind != rpcprobe.BehindSilence || time.Since(begin) > rpctest.Patience/2 {
 		t.Errorf("after %s: %+v", time.Since(begin), r)
 	}
 }
@@ -304,17 +304,17 @@ func TestProbeOfHTTPS(t *testing.T) {
 		return c
 	}
 	withCert := client(good.Stanza(good.Issue(t, tlsutil.RoleCLI, "dc1"), false, false, false))
-	r := probe(t, rpcprobe.ProbeConfig{Addr: ln.Addr().String(), TLS: withCert, HTTPS: true})
+	r := probe(t, rpcprobe.Config{Addr: ln.Addr().String(), TLS: withCert, HTTPS: true})
 	if r.Behind != rpcprobe.BehindHTTPS || !r.RequiresCert || r.AcceptsNoCert || r.AcceptsPlaintext || !r.CertAccepted || !r.CertificateOK || r.NameWanted != "127.0.0.1" {
 		t.Errorf("got %+v", r)
 	}
 	if !r.NameOK && !strings.Contains(r.Fix, "-additional-ipaddress") || r.NameOK != r.Usable {
 		t.Errorf("got %+v", r)
 	}
-	if r = probe(t, rpcprobe.ProbeConfig{Addr: ln.Addr().String(), TLS: withCert, HTTPS: true, ServerName: "server.dc1.consul"}); !r.Usable || !r.NameOK {
+	if r = probe(t, rpcprobe.Config{Addr: ln.Addr().String(), TLS: withCert, HTTPS: true, ServerName: "server.dc1.consul"}); !r.Usable || !r.NameOK {
 		t.Errorf("got %+v", r)
 	}
-	if r = probe(t, rpcprobe.ProbeConfig{Addr: ln.Addr().String(), TLS: client(good.Stanza(nil, false, false, false)), HTTPS: true, ServerName: "localhost"}); r.Usable || !strings.Contains(r.Why, "requires a certificate") {
+	if r = probe(t, rpcprobe.Config{Addr: ln.Addr().String(), TLS: client(good.Stanza(nil, false, false, false)), HTTPS: true, ServerName: "localhost"}); r.Usable || !strings.Contains(r.Why, "requires a certificate") {
 		t.Errorf("got %+v", r)
 	}
 }
@@ -326,7 +326,7 @@ func TestUnusedConnection(t *testing.T) {
 	for _, sent := range []string{"", string(rpc.ByteRPC), string(rpc.ByteMux), string(rpc.ByteMux) + openStream} {
 		for _, name := range []string{"member", ""} {
 			var log expect.Log
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{
+			_, target := rpctest.Serve(t, rpcserver.Config{
 				Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Trace}), NameOf: func(netip.Addr) string { return name },
 				Limits: rpcserver.Limits{HandshakeTimeout: 50 * time.Millisecond},
 			})

@@ -40,7 +40,7 @@ func newPort(t *testing.T, l Limits) port {
 	p := port{t: t, ca: ca}
 	roles := map[byte]tlsutil.Role{1: tlsutil.RoleServer, 2: tlsutil.RoleRemoteServer, 3: tlsutil.RoleClient}
 	roleAt := func(ip netip.Addr) tlsutil.Role { return roles[ip.As4()[1]] }
-	p.Server, err = NewServer(ServerConfig{
+	p.Server, err = New(Config{
 		Table: Table{wire.MethodStatusPing: {Access: wire.AllowAll, Handle: func(context.Context, *Call) error { return nil }}},
 		TLS:   p.settings(tlsutil.RoleServer), Limits: l, AddrRole: roleAt,
 		NameOf: func(ip netip.Addr) string {

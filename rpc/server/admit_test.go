@@ -33,7 +33,7 @@ type gate struct {
 // newGate makes one for which every address from first on, up to last, is a member's.
 func newGate(t testing.TB, l Limits, first, last string) gate {
 	low, high := netip.MustParseAddr(first), netip.MustParseAddr(last)
-	s, err := NewServer(ServerConfig{Table: Table{}, Limits: l, NameOf: func(ip netip.Addr) string {
+	s, err := New(Config{Table: Table{}, Limits: l, NameOf: func(ip netip.Addr) string {
 		if ip.Compare(low) >= 0 && ip.Compare(high) <= 0 {
 			return "a member"
 		}

@@ -41,7 +41,7 @@ func waiting(began chan<- struct{}, ended chan<- error) rpcserver.Table {
 
 func TestHandlerHearsThatItsCallerHasGone(t *testing.T) {
 	began, ended := make(chan struct{}, 1), make(chan error, 1)
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: waiting(began, ended)})
+	s, target := rpctest.Serve(t, rpcserver.Config{Table: waiting(began, ended)})
 	p := rpctest.Pool(t, nil)
 
 	// A call that was given up ends alone: its session goes on.
@@ -84,7 +84,7 @@ func wait(t *testing.T, ended <-chan error) {
 
 // The stream of a watched call carries the next one.
 func TestUntilGoneLeavesTheStreamAsItWas(t *testing.T) {
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: waiting(nil, nil)})
+	s, target := rpctest.Serve(t, rpcserver.Config{Table: waiting(nil, nil)})
 	p := rpctest.Pool(t, nil)
 	for range 200 {
 		var got rpctest.Echo
@@ -118,11 +118,11 @@ func TestUntilGoneLeavesTheStreamAsItWas(t *testing.T) {
 }
 
 func TestCallServer(t *testing.T) {
-	_, first := rpctest.Serve(t, rpcserver.ServerConfig{})
-	_, second := rpctest.Serve(t, rpcserver.ServerConfig{})
+	_, first := rpctest.Serve(t, rpcserver.Config{})
+	_, second := rpctest.Serve(t, rpcserver.Config{})
 	second.Name = "second"
 	p := rpctest.Pool(t, nil)
-	router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{Rate: 0.001, Burst: 1})
+	router := rpcroute.New("dc1", p, rpcroute.Options{Rate: 0.001, Burst: 1})
 	router.SetServers("dc1", []rpcclient.Target{first, second})
 	for _, target := range []rpcclient.Target{first, second, second} { // and the rate limit is not for it
 		if err := router.CallServer(rpctest.WithTimeout(t), "dc1", target.Addr, "Status.Ping", rpctest.Echo{}, nil); err != nil {

@@ -13,7 +13,7 @@ import (
 // A large answer on a slow connection may take longer than the write timeout, as long as the peer goes on reading.
 func TestALargeAnswerOnASlowConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, err := NewServer(ServerConfig{})
+		s, err := New(Config{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -45,7 +45,7 @@ func (e *tlsEnd) trust(t *testing.T, cas ...[]byte) {
 }
 
 // connectInMemory starts a server, and returns it with a pool that can call it.
-func connectInMemory(t *testing.T, cfg rpcserver.ServerConfig, caller *tlsutil.Configurator) (*rpcserver.Server, rpcclient.Target, *rpcclient.Pool) {
+func connectInMemory(t *testing.T, cfg rpcserver.Config, caller *tlsutil.Configurator) (*rpcserver.Server, rpcclient.Target, *rpcclient.Pool) {
 	network := new(memnet.Network)
 	ln, err := network.Listen(netip.MustParseAddrPort("127.0.0.2:8300"))
 	if err != nil {
@@ -62,7 +62,7 @@ func connectInMemory(t *testing.T, cfg rpcserver.ServerConfig, caller *tlsutil.C
 func openEveryProtocol(t *testing.T, server, caller *tlsEnd) (afterRecheck func() []string) {
 	mirror := func(c net.Conn, _ rpcserver.Peer) { go func() { io.Copy(c, c); c.Close() }() }
 	allowGRPC := make(chan rpcserver.Allow, 1)
-	s, target, p := connectInMemory(t, rpcserver.ServerConfig{
+	s, target, p := connectInMemory(t, rpcserver.Config{
 		TLS: server.conf, Raft: mirror, Snapshot: mirror, Gossip: mirror,
 		GRPC: func(c net.Conn, allow rpcserver.Allow) { allowGRPC <- allow; mirror(c, rpcserver.Peer{}) },
 	}, caller.conf)
@@ -158,7 +158,7 @@ func TestCertificateThatExpiredBeforeTheHandshake(t *testing.T) {
 		authority := rpctest.NewCA(t)
 		server := newTLSEnd(t, authority, false)
 		server.clock.Ahead.Store(int64(36 * time.Hour))
-		s, target, p := connectInMemory(t, rpcserver.ServerConfig{TLS: server.conf}, newTLSEnd(t, authority, true).conf)
+		s, target, p := connectInMemory(t, rpcserver.Config{TLS: server.conf}, newTLSEnd(t, authority, true).conf)
 		if err := p.Call(t.Context(), target, "For.Nobody", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -179,7 +179,7 @@ func TestConsulReconnectsWithItsRenewedCertificate(t *testing.T) {
 		guarded := func(_ context.Context, c *rpcserver.Call) error { return c.StillAccepted() }
 		methods["Key.ForServer"] = rpcserver.Row{Access: wire.AllowServer, Handle: guarded}
 		server, caller := newTLSEnd(t, authority, true), newTLSEnd(t, authority, true)
-		cfg := rpcserver.ServerConfig{TLS: server.conf, Table: methods, MayRunConsul: func(netip.Addr) bool { return true }}
+		cfg := rpcserver.Config{TLS: server.conf, Table: methods, MayRunConsul: func(netip.Addr) bool { return true }}
 		s, target, p := connectInMemory(t, cfg, caller.conf)
 		if err := p.Call(t.Context(), target, "Key.ForServer", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
@@ -210,7 +210,7 @@ func TestExpiredCertificateIsNotStillAccepted(t *testing.T) {
 			methods["Key.ForServer"] = rpcserver.Row{Access: wire.AllowServer, Handle: guarded}
 			methods["Key.ForAgent"] = rpcserver.Row{Access: wire.AllowServer | wire.AllowClient, Handle: guarded}
 			server := newTLSEnd(t, authority, verifyIncoming)
-			cfg := rpcserver.ServerConfig{TLS: server.conf, Table: methods, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }}
+			cfg := rpcserver.Config{TLS: server.conf, Table: methods, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }}
 			_, target, p := connectInMemory(t, cfg, newTLSEnd(t, authority, true).conf)
 			if err := p.Call(t.Context(), target, "Key.ForServer", rpctest.Echo{}, nil); err != nil {
 				t.Fatal(err)

@@ -40,11 +40,11 @@ func TestNoCallIsLostWhenServersFinish(t *testing.T) {
 	var servers []*rpcserver.Server
 	var targets []rpcclient.Target
 	for i := range 5 {
-		s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{"Count.Call": count, "Status.Ping": count}})
+		s, target := rpctest.Serve(t, rpcserver.Config{TLS: conf, Table: rpcserver.Table{"Count.Call": count, "Status.Ping": count}})
 		target.Name = fmt.Sprintf("server%d", i)
 		servers, targets = append(servers, s), append(targets, target)
 	}
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, conf), rpcroute.RouterOptions{})
+	r := rpcroute.New("dc1", rpctest.Pool(t, conf), rpcroute.Options{})
 	r.SetServers("dc1", targets)
 	var calls atomic.Int64
 	stop := make(chan struct{})
@@ -98,7 +98,7 @@ func (l *slowListener) Close() error {
 // A caller that is sent away connects again at once. The listener must be closed by then: a connection that waits to be accepted
 // would be reset together with the call on it.
 func TestListenerClosesBeforeCallersAreSentAway(t *testing.T) {
-	s, err := rpcserver.NewServer(rpcserver.ServerConfig{Table: rpctest.Table()})
+	s, err := rpcserver.New(rpcserver.Config{Table: rpctest.Table()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -151,7 +151,7 @@ func TestFinish(t *testing.T) {
 		<-ctx.Done()
 		return wire.ErrStopping
 	}}
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: methods})
+	s, target := rpctest.Serve(t, rpcserver.Config{Table: methods})
 	runs, waits := make(chan error, 1), make(chan error, 1)
 	p := rpctest.Pool(t, nil)
 	go func() { runs <- p.Call(rpctest.WithTimeout(t), target, "Slow.Gate", rpctest.Echo{}, nil) }()

@@ -35,7 +35,7 @@ func TestRaftHandoffsAreCounted(t *testing.T) {
 	authority := rpctest.NewCA(t)
 	conf := rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
 	hangUp := func(c net.Conn, _ rpcserver.Peer) { c.Close() }
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: conf, Raft: hangUp, Snapshot: hangUp})
+	_, target := rpctest.Serve(t, rpcserver.Config{TLS: conf, Raft: hangUp, Snapshot: hangUp})
 	p := rpctest.Pool(t, conf)
 	for _, protocol := range []byte{rpc.ByteRaft, rpc.ByteSnapshot, rpc.ByteRaft} {
 		c, err := p.Dial(rpctest.WithTimeout(t), target, protocol)

@@ -55,7 +55,7 @@ func FuzzServeConn(f *testing.F) {
 		}
 		return c.Reply(v)
 	}}
-	s, err := NewServer(ServerConfig{Table: Table{"Status.Ping": ping}})
+	s, err := New(Config{Table: Table{"Status.Ping": ping}})
 	if err != nil {
 		f.Fatal(err)
 	}

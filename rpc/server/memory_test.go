@@ -29,7 +29,7 @@ func TestARequestTooLargeForItsMethod(t *testing.T) {
 	row := tbl["Status.Ping"]
 	row.Body = rpcserver.AnyBody
 	tbl["Status.Any"] = row
-	s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+	s, target := rpctest.Serve(t, rpcserver.Config{Table: tbl})
 	p := rpctest.Pool(t, nil)
 	large := rpctest.Echo{Bytes: make([]byte, 300<<10)}
 	for range 3 {
@@ -57,7 +57,7 @@ func TestMemoryOfRequests(t *testing.T) {
 		<-end
 		return nil
 	}}
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl, Limits: rpcserver.Limits{TotalMemory: 1 << 20}})
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: tbl, Limits: rpcserver.Limits{TotalMemory: 1 << 20}})
 	p := rpctest.Pool(t, nil)
 	large := rpctest.Echo{Bytes: make([]byte, 300<<10)}
 	first := make(chan error, 1)
@@ -128,7 +128,7 @@ func TestMemoryOfAnswers(t *testing.T) {
 	tbl["KVS.List"] = rpcserver.Row{Access: wire.AllowAll, Handle: answer}
 	tbl["KVS.Apply"] = rpcserver.Row{Access: wire.AllowAll, Handle: answer}
 	budget := rpc.NewBudget(mib, mib)
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl, Memory: budget, Limits: rpcserver.Limits{WriteTimeout: time.Second}})
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: tbl, Memory: budget, Limits: rpcserver.Limits{WriteTimeout: time.Second}})
 	p := rpctest.Pool(t, nil)
 	for range 4 {
 		lazy, err := openStreams(t, target).OpenStream()
@@ -165,7 +165,7 @@ func TestMemoryOfAnswers(t *testing.T) {
 // reads its answers first carry as much as it likes.
 func TestRequestsThatNobodyReads(t *testing.T) {
 	began, ended := make(chan struct{}, 100), make(chan error, 100)
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{
+	_, target := rpctest.Serve(t, rpcserver.Config{
 		Table:  waiting(began, ended),
 		Limits: rpcserver.Limits{TotalMemory: 1 << 20, RequestTimeout: 100 * time.Millisecond},
 	})
@@ -186,7 +186,7 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 	case <-time.After(rpctest.Patience):
 		t.Error("the session is still open")
 	}
-	_, target = rpctest.Serve(t, rpcserver.ServerConfig{Limits: rpcserver.Limits{TotalMemory: 1 << 20}}) // a busy machine needs more than 100 ms for a request
+	_, target = rpctest.Serve(t, rpcserver.Config{Limits: rpcserver.Limits{TotalMemory: 1 << 20}}) // a busy machine needs more than 100 ms for a request
 	p := rpctest.Pool(t, nil)
 	for range 100 {
 		if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{Bytes: make([]byte, 70<<10)}, nil); err != nil {
@@ -197,7 +197,7 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 
 // A stream on which a large request was answered keeps no buffer of that size.
 func TestIdleStreamsHoldLittle(t *testing.T) {
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.Config{})
 	session := openStreams(t, target)
 	heap := func() int {
 		runtime.GC()
@@ -243,7 +243,7 @@ func TestTokenLookupsNeedNoFreeMemory(t *testing.T) {
 	for _, method := range lookups {
 		tbl[method] = rpcserver.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return nil }}
 	}
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl, Limits: rpcserver.Limits{TotalMemory: 1}})
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: tbl, Limits: rpcserver.Limits{TotalMemory: 1}})
 	p := rpctest.Pool(t, nil)
 	longest := strings.Repeat("x", 4<<10) // agents look up no longer secret
 	req := &wire.ACLTokenReadRequest{TokenID: longest, TokenIDType: "secret", QueryOptions: wire.QueryOptions{Token: longest}}

@@ -42,7 +42,7 @@ func TestLargeReplies(t *testing.T) {
 			sent := slices.Repeat([][]byte{value}, 24)
 			tbl := rpctest.Table()
 			tbl[row.method] = rpcserver.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error { return c.Reply(sent) }}
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl, Limits: rpcserver.Limits{TotalMemory: 4 * mib, ReplyBytes: row.serverLimit}})
+			_, target := rpctest.Serve(t, rpcserver.Config{Table: tbl, Limits: rpcserver.Limits{TotalMemory: 4 * mib, ReplyBytes: row.serverLimit}})
 			p := rpcclient.NewPool(rpcclient.PoolConfig{ReplyBytes: row.clientLimit})
 			defer p.Close()
 			var got [][]byte
@@ -84,7 +84,7 @@ func largeRepliesTakeTurns(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, target := rpctest.ServeOn(t, ln, rpcserver.ServerConfig{Table: tbl})
+		_, target := rpctest.ServeOn(t, ln, rpcserver.Config{Table: tbl})
 		p := rpcclient.NewPool(rpcclient.PoolConfig{ReplyBytes: 20 * mib, Dialer: rpctest.MemoryDialer{Network: network}})
 		t.Cleanup(func() { p.Close() })
 		return target, p
@@ -131,7 +131,7 @@ func TestRepliesWaitForMemory(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, target := rpctest.ServeOn(t, ln, rpcserver.ServerConfig{Table: tbl})
+			_, target := rpctest.ServeOn(t, ln, rpcserver.Config{Table: tbl})
 			freedAt := time.Now().Add(row.freedIn)
 			fitsOneReply := func(n int64) bool { return time.Now().After(freedAt) && n < 3*int64(row.size) }
 			p := rpcclient.NewPool(rpcclient.PoolConfig{Dialer: rpctest.MemoryDialer{Network: network}, Memory: rpc.NewBudget(0, 0).Within(fitsOneReply)})
@@ -157,7 +157,7 @@ func TestAnIdleStreamKeepsNoReply(t *testing.T) {
 	sent := slices.Repeat([][]byte{make([]byte, mib)}, 32)
 	tbl := rpctest.Table()
 	tbl[wire.MethodKVSList] = rpcserver.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error { return c.Reply(sent) }}
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: tbl})
 	p := rpcclient.NewPool(rpcclient.PoolConfig{})
 	defer p.Close()
 	before := expect.LiveHeap(t)

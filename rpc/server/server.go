@@ -21,8 +21,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// ServerConfig configures a Server. Only Table is required.
-type ServerConfig struct {
+// Config configures a Server. Only Table is required.
+type Config struct {
 	Table  Table
 	TLS    *tlsutil.Configurator // nil means plaintext only
 	Limits Limits
@@ -77,7 +77,7 @@ type Allow func(method string, classes wire.Access) error
 
 // Server serves the RPC port. Its methods may be called from any goroutine.
 type Server struct {
-	cfg         ServerConfig
+	cfg         Config
 	log         hclog.Logger
 	lim         atomic.Pointer[Limits]
 	logLimit    loglimit.Limiter // limits log lines that peers can cause
@@ -98,8 +98,8 @@ type Server struct {
 	conns [numGroups]groupConns
 }
 
-// NewServer checks cfg and returns a server that does not listen yet.
-func NewServer(cfg ServerConfig) (*Server, error) {
+// New checks cfg and returns a server that does not listen yet.
+func New(cfg Config) (*Server, error) {
 	if err := cfg.Table.check(); err != nil {
 		return nil, err
 	}

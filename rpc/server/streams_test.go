@@ -38,7 +38,7 @@ type site struct {
 	refused atomic.Int64 // the refusals that the server has reported for limit.Calls
 }
 
-func newSite(t *testing.T, cfg rpcserver.ServerConfig) *site {
+func newSite(t *testing.T, cfg rpcserver.Config) *site {
 	s := &site{t: t, network: &memnet.Network{}}
 	hang := func(admit func(*rpcserver.Call) (func(), error)) rpcserver.Row {
 		return rpcserver.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpcserver.Call) error {
@@ -131,7 +131,7 @@ func (s *site) call(agent *rpcclient.Pool) error {
 func TestCallsHaveNoQuotaPerCaller(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
 		const calls = 8300
-		s := newSite(t, rpcserver.ServerConfig{})
+		s := newSite(t, rpcserver.Config{})
 		agents := s.flood(spreads["one agent"], "Hang.Blocking", calls)
 		if err := s.call(agents[0]); err != nil || s.held.Load() != calls {
 			t.Errorf("%d of %d blocking queries wait, and another call returns %v", s.held.Load(), calls, err)
@@ -147,7 +147,7 @@ func TestWhenCallsRunShort(t *testing.T) {
 		for method, most := range map[string]int64{"Hang.Blocking": 120, "Hang.Remote": 80, "Hang.Short": 150 + 4*4} {
 			t.Run(name+", "+method, func(t *testing.T) {
 				expect.BubbleWithYamux(t, func(t *testing.T) {
-					s := newSite(t, rpcserver.ServerConfig{Calls: connlimit.NewCalls(room)})
+					s := newSite(t, rpcserver.Config{Calls: connlimit.NewCalls(room)})
 					agents := s.flood(from, method, calls)
 					if held, refused := s.held.Load(), s.refused.Load(); held == 0 || held > most || held+refused != calls {
 						t.Errorf("%d calls hang, want at most %d; %d refusals are reported", held, most, refused)
@@ -177,7 +177,7 @@ func TestWhenCallsRunShort(t *testing.T) {
 func TestIdleStreamsAreNoCalls(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
 		const room, burst = 160, 60
-		s := newSite(t, rpcserver.ServerConfig{Calls: connlimit.NewCalls(room)})
+		s := newSite(t, rpcserver.Config{Calls: connlimit.NewCalls(room)})
 		for range 6 {
 			s.flood(spreads["one agent"], "Answer.Blocking", burst)
 		}
@@ -196,7 +196,7 @@ func TestIdleStreamsAreNoCalls(t *testing.T) {
 // The unread bodies of refused streams do not end the session, which carries other calls too.
 func TestRefusalsOfLargeRequests(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		s := newSite(t, rpcserver.ServerConfig{Limits: rpcserver.Limits{MaxStreams: 1}})
+		s := newSite(t, rpcserver.Config{Limits: rpcserver.Limits{MaxStreams: 1}})
 		agent := s.flood(spreads["one agent"], "Hang.Blocking", 1)[0]
 		var calls sync.WaitGroup
 		for range 60 {
@@ -213,8 +213,8 @@ func TestRefusalsOfLargeRequests(t *testing.T) {
 // An agent must learn of a refused token lookup before it takes the silence for an outage.
 func TestRefusedTokenLookupsFailAtOnce(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		s := newSite(t, rpcserver.ServerConfig{Limits: rpcserver.Limits{MaxStreams: 1}})
-		r := rpcroute.NewRouter("dc1", s.flood(spreads["one agent"], "Hang.Blocking", 1)[0], rpcroute.RouterOptions{})
+		s := newSite(t, rpcserver.Config{Limits: rpcserver.Limits{MaxStreams: 1}})
+		r := rpcroute.New("dc1", s.flood(spreads["one agent"], "Hang.Blocking", 1)[0], rpcroute.Options{})
 		r.SetServers("dc1", []rpcclient.Target{s.target})
 		err := r.Call(t.Context(), wire.MethodACLTokenRead, &wire.ACLTokenReadRequest{}, nil, rpcroute.CallOptions{})
 		if !errors.Is(err, wire.ErrBusy) || s.refused.Load() != 1 {
@@ -234,7 +234,7 @@ func TestOptionalLimitsOfStreams(t *testing.T) {
 	} {
 		for name, want := range row.want {
 			expect.BubbleWithYamux(t, func(t *testing.T) {
-				s := newSite(t, rpcserver.ServerConfig{Limits: row.limits})
+				s := newSite(t, rpcserver.Config{Limits: row.limits})
 				if s.flood(spreads[name], "Hang.Blocking", 20); s.held.Load() != want {
 					t.Errorf("%+v, %s: %d calls, want %d", row.limits, name, s.held.Load(), want)
 				}
@@ -246,7 +246,7 @@ func TestOptionalLimitsOfStreams(t *testing.T) {
 // yamux keeps a stream until both ends have closed it. A peer cannot fill the memory with such streams.
 func TestStreamsThatThePeerDoesNotClose(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		s := newSite(t, rpcserver.ServerConfig{})
+		s := newSite(t, rpcserver.Config{})
 		conn, err := siteHost{s.network, 0}.Dial(t.Context(), s.target.Addr)
 		if err != nil {
 			t.Fatal(err)
@@ -286,7 +286,7 @@ func TestConnectionsOfOtherPorts(t *testing.T) {
 			ln, _ := network.Listen(netip.MustParseAddrPort("10.0.0.1:8300"))
 			name := map[bool]string{true: "a member"}[row.isMember]
 			s := &site{t: t, network: network}
-			s.server, s.target = rpctest.ServeOn(t, ln, rpcserver.ServerConfig{Conns: conns, NameOf: func(netip.Addr) string { return name }})
+			s.server, s.target = rpctest.ServeOn(t, ln, rpcserver.Config{Conns: conns, NameOf: func(netip.Addr) string { return name }})
 			agent := s.agentAt(0)
 			if err := s.call(agent); (err == nil) != row.served || conns.Open() != room {
 				t.Errorf("%+v: %v, with %d connections", row, err, conns.Open())
@@ -312,7 +312,7 @@ func TestTimeoutsAreReported(t *testing.T) {
 			var got []limit.Name
 			network := &memnet.Network{}
 			ln, _ := network.Listen(netip.MustParseAddrPort("10.0.0.1:8300"))
-			_, target := rpctest.ServeOn(t, ln, rpcserver.ServerConfig{OnLimit: func(name limit.Name, _ error) { got = append(got, name) }})
+			_, target := rpctest.ServeOn(t, ln, rpcserver.Config{OnLimit: func(name limit.Name, _ error) { got = append(got, name) }})
 			conn, err := siteHost{network, 0}.Dial(t.Context(), target.Addr)
 			if err != nil {
 				t.Fatal(err)

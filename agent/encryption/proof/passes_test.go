@@ -74,7 +74,7 @@ func TestBusyServerIsProbedAgain(t *testing.T) {
 	weak := strictRPC()
 	weak.AcceptsPlaintext = true
 	for name, row := range map[string]struct {
-		first      *rpcprobe.ProbeResult
+		first      *rpcprobe.Result
 		wantStrict bool
 	}{
 		"it does not answer":       {behind("10.0.0.1:8300", rpcprobe.BehindSilence), true},
@@ -87,7 +87,7 @@ func TestBusyServerIsProbedAgain(t *testing.T) {
 			lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.9", false, serf.StatusAlive))
 		}
 		next := row.first
-		probe := func(context.Context, rpcprobe.ProbeConfig) (r rpcprobe.ProbeResult) {
+		probe := func(context.Context, rpcprobe.Config) (r rpcprobe.Result) {
 			r, next = *next, strictRPC()
 			return r
 		}

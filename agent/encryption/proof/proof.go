@@ -67,7 +67,7 @@ type Handshake struct {
 }
 
 // handshakeOf returns what a probe has negotiated, or nil if it has completed no TLS handshake. r may be nil.
-func handshakeOf(r *rpcprobe.ProbeResult) *Handshake {
+func handshakeOf(r *rpcprobe.Result) *Handshake {
 	completed := r != nil && r.AcceptsTLS && r.Curve != "" // a probe sets Curve only after a complete handshake
 	if !completed {
 		return nil
@@ -143,9 +143,9 @@ const (
 // not run.
 type evidence struct {
 	gossip *gossip.ProbeResult
-	rpc    *rpcprobe.ProbeResult
+	rpc    *rpcprobe.Result
 	// One result for each port that may serve plain HTTP or HTTPS.
-	http, https []*rpcprobe.ProbeResult
+	http, https []*rpcprobe.Result
 	selfReport  *selfReport
 	// apiHandshake is what the member's HTTPS port has negotiated. It is set even if this agent cannot judge the certificate.
 	apiHandshake *Handshake
@@ -177,7 +177,7 @@ func (m *Member) judge(s evidence) {
 	}
 	if len(s.https) > 0 {
 		hasAutoEncrypt := s.selfReport.saysAutoEncryptHTTPS()
-		m.Checks = append(m.Checks, judgeAll(s.https, func(r rpcprobe.ProbeResult) Check { return judgeHTTPS(r, hasAutoEncrypt) }))
+		m.Checks = append(m.Checks, judgeAll(s.https, func(r rpcprobe.Result) Check { return judgeHTTPS(r, hasAutoEncrypt) }))
 	}
 	if s.selfReport != nil {
 		m.Checks = append(m.Checks, judgeSettings(*s.selfReport))
@@ -335,7 +335,7 @@ var ownKeyPingTexts = map[gossip.Outcome]string{
 
 // judgeRPC returns the five checks of a server's RPC port. If the port cannot be tested further, the remaining checks fail without a
 // reason of their own.
-func judgeRPC(r rpcprobe.ProbeResult) []Check {
+func judgeRPC(r rpcprobe.Result) []Check {
 	if r.Behind != rpcprobe.BehindRPC { // nothing listens at the address, or something else than an RPC server
 		outcome := "not RPC"
 		if r.Behind == rpcprobe.BehindNobody {
@@ -387,7 +387,7 @@ func judgeRPC(r rpcprobe.ProbeResult) []Check {
 // The values are normally from the probe's last connection, which has this agent's own TLS settings. If the server refuses those
 // settings, the values are from an earlier connection, which also offers old versions of TLS and insecure cipher suites. The check RPCCall
 // fails in that case.
-func judgeTLS(r rpcprobe.ProbeResult) Check {
+func judgeTLS(r rpcprobe.Result) Check {
 	words := []string{r.Version, r.Curve, strings.TrimPrefix(r.CipherSuite, "TLS_")}
 	words = slices.DeleteFunc(words, func(w string) bool { return w == "" })
 	c := Check{Probe: RPCTLS, Saw: strings.Join(words, " "), OK: true}
@@ -399,7 +399,7 @@ func judgeTLS(r rpcprobe.ProbeResult) Check {
 
 // judgeAll combines the checks of several ports into one. It fails if any port fails,
 // with the reasons of all that failed.
-func judgeAll(ports []*rpcprobe.ProbeResult, judge func(rpcprobe.ProbeResult) Check) Check {
+func judgeAll(ports []*rpcprobe.Result, judge func(rpcprobe.Result) Check) Check {
 	combined := judge(*ports[0])
 	for _, r := range ports[1:] {
 		switch c := judge(*r); {
@@ -416,7 +416,7 @@ func judgeAll(ports []*rpcprobe.ProbeResult, judge func(rpcprobe.ProbeResult) Ch
 
 // judgeHTTP judges a port that may serve plain HTTP. Plain HTTP is allowed on a loopback
 // address, which other machines cannot reach.
-func judgeHTTP(r rpcprobe.ProbeResult) Check {
+func judgeHTTP(r rpcprobe.Result) Check {
 	c := Check{Probe: HTTP, Saw: closed, OK: true}
 	switch {
 	case r.Behind == rpcprobe.BehindNobody:
@@ -432,7 +432,7 @@ func judgeHTTP(r rpcprobe.ProbeResult) Check {
 
 // judgeHTTPS judges a port of the member that has answered with HTTPS, or that has the same number as this agent's HTTPS port. The port
 // must be closed, or have a certificate that verifies. For hasAutoEncrypt, see encryption.HasAutoEncryptHTTPS.
-func judgeHTTPS(r rpcprobe.ProbeResult, hasAutoEncrypt bool) Check {
+func judgeHTTPS(r rpcprobe.Result, hasAutoEncrypt bool) Check {
 	switch {
 	case r.Behind == rpcprobe.BehindNobody:
 		return Check{Probe: HTTPS, Saw: closed, OK: true}

@@ -29,8 +29,8 @@ func strictGossip() *gossip.ProbeResult {
 	}
 }
 
-func strictRPC() *rpcprobe.ProbeResult {
-	return &rpcprobe.ProbeResult{
+func strictRPC() *rpcprobe.Result {
+	return &rpcprobe.Result{
 		Addr: "10.0.0.1:8300", Reachable: true, Behind: rpcprobe.BehindRPC, AcceptsTLS: true, AsksCert: true, RequiresCert: true,
 		Version: "TLS 1.3", CipherSuite: "TLS_AES_128_GCM_SHA256", Curve: "X25519MLKEM768",
 		CertificateOK: true, NameOK: true, NameWanted: "server.dc1.consul", HaveCert: true, CertAccepted: true,
@@ -48,19 +48,19 @@ func saysStrict(context.Context, gossip.Member) ([]wire.EncryptionReport, error)
 	return []wire.EncryptionReport{strictReport()}, nil
 }
 
-func behind(addr string, b rpcprobe.Behind) *rpcprobe.ProbeResult {
-	return &rpcprobe.ProbeResult{Addr: addr, Behind: b}
+func behind(addr string, b rpcprobe.Behind) *rpcprobe.Result {
+	return &rpcprobe.Result{Addr: addr, Behind: b}
 }
 
-func verified() *rpcprobe.ProbeResult {
-	return &rpcprobe.ProbeResult{Addr: "10.0.0.1:8501", Behind: rpcprobe.BehindHTTPS, AcceptsTLS: true, CertificateOK: true}
+func verified() *rpcprobe.Result {
+	return &rpcprobe.Result{Addr: "10.0.0.1:8501", Behind: rpcprobe.BehindHTTPS, AcceptsTLS: true, CertificateOK: true}
 }
 
 // Each way in which a member can fail to be strict is found by the right check, with a
 // reason. The other checks still pass.
 func TestJudge(t *testing.T) {
 	t.Parallel()
-	all := evidence{strictGossip(), strictRPC(), []*rpcprobe.ProbeResult{behind("10.0.0.1:8500", rpcprobe.BehindNobody)}, []*rpcprobe.ProbeResult{verified()}, nil, nil}
+	all := evidence{strictGossip(), strictRPC(), []*rpcprobe.Result{behind("10.0.0.1:8500", rpcprobe.BehindNobody)}, []*rpcprobe.Result{verified()}, nil, nil}
 	for _, row := range []struct {
 		name   string
 		change func(*evidence)
@@ -93,9 +93,9 @@ func TestJudge(t *testing.T) {
 		{"something on the HTTP port", func(s *evidence) { s.http[0].Behind = rpcprobe.BehindSSH }, "", "", ""},
 		{"HTTP on another port", func(s *evidence) { s.http = append(s.http, behind("10.0.0.1:80", rpcprobe.BehindHTTP)) }, HTTP, "open", "open to the network at 10.0.0.1:80"},
 		{"HTTP on two ports", func(s *evidence) {
-			s.http = []*rpcprobe.ProbeResult{behind("10.0.0.1:80", rpcprobe.BehindHTTP), behind("10.0.0.1:81", rpcprobe.BehindHTTP), behind("10.0.0.1:82", rpcprobe.BehindNobody)}
+			s.http = []*rpcprobe.Result{behind("10.0.0.1:80", rpcprobe.BehindHTTP), behind("10.0.0.1:81", rpcprobe.BehindHTTP), behind("10.0.0.1:82", rpcprobe.BehindNobody)}
 		}, HTTP, "open", "10.0.0.1:80; plain HTTP is open to the network at 10.0.0.1:81"},
-		{"HTTPS on another port", func(s *evidence) { s.https = append(s.https, &rpcprobe.ProbeResult{Behind: rpcprobe.BehindHTTPS}) }, HTTPS, "not verified", "not a server certificate from a known CA"},
+		{"HTTPS on another port", func(s *evidence) { s.https = append(s.https, &rpcprobe.Result{Behind: rpcprobe.BehindHTTPS}) }, HTTPS, "not verified", "not a server certificate from a known CA"},
 		{"another certificate's word", func(s *evidence) {
 			lax := strictReport()
 			lax.RPC.VerifyIncoming = false
@@ -124,7 +124,7 @@ func TestJudge(t *testing.T) {
 		{"HTTPS something else", func(s *evidence) { s.https[0].Behind, s.https[0].Err = rpcprobe.BehindSilence, "says nothing" }, HTTPS, "not HTTPS", "says nothing"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			s := evidence{new(gossip.ProbeResult), new(rpcprobe.ProbeResult), []*rpcprobe.ProbeResult{{}}, []*rpcprobe.ProbeResult{{}}, &selfReport{reports: []wire.EncryptionReport{strictReport()}}, nil}
+			s := evidence{new(gossip.ProbeResult), new(rpcprobe.Result), []*rpcprobe.Result{{}}, []*rpcprobe.Result{{}}, &selfReport{reports: []wire.EncryptionReport{strictReport()}}, nil}
 			*s.gossip, *s.rpc, *s.http[0], *s.https[0] = *all.gossip, *all.rpc, *all.http[0], *all.https[0]
 			row.change(&s)
 			m := Member{}
@@ -167,8 +167,8 @@ func TestJudgeAbsence(t *testing.T) {
 		"another key":     {evidence{gossip: &gossip.ProbeResult{UDP: silent, TCP: other}}, []string{"its gossip is encrypted with a different key than ours"}},
 		"plain":           {evidence{gossip: &gossip.ProbeResult{UDP: plain, TCP: plainTCP}}, []string{"it accepts plaintext gossip over UDP and TCP", "it has no gossip key, or a different one than ours"}},
 		"not gossip":      {evidence{gossip: &gossip.ProbeResult{UDP: echo, TCP: echo}}, []string{"gossip with our key: not gossip"}},
-		"RPC unreachable": {evidence{rpc: &rpcprobe.ProbeResult{Addr: "10.0.0.1:8300", Behind: rpcprobe.BehindNobody, Err: "connection refused"}}, []string{"behind its RPC address 10.0.0.1:8300: connection refused"}},
-		"RPC without TLS": {evidence{rpc: &rpcprobe.ProbeResult{Behind: rpcprobe.BehindRPC, AcceptsPlaintext: true, TLSWhy: "it closed"}}, []string{"it answers RPC in plaintext", "its RPC port does not speak TLS with this agent: it closed"}},
+		"RPC unreachable": {evidence{rpc: &rpcprobe.Result{Addr: "10.0.0.1:8300", Behind: rpcprobe.BehindNobody, Err: "connection refused"}}, []string{"behind its RPC address 10.0.0.1:8300: connection refused"}},
+		"RPC without TLS": {evidence{rpc: &rpcprobe.Result{Behind: rpcprobe.BehindRPC, AcceptsPlaintext: true, TLSWhy: "it closed"}}, []string{"it answers RPC in plaintext", "its RPC port does not speak TLS with this agent: it closed"}},
 		"nothing at all":  {evidence{}, nil},
 	} {
 		m := Member{}
@@ -220,7 +220,7 @@ func TestRun(t *testing.T) {
 	var asked []string
 	cfg := Config{
 		Node: "s1", Datacenter: "dc1", Key: fp, LAN: lan, WAN: wan, HTTPPort: 8500, HTTPSPort: 8501, Says: saysStrict,
-		Probe: func(_ context.Context, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
+		Probe: func(_ context.Context, c rpcprobe.Config) rpcprobe.Result {
 			mu.Lock()
 			defer mu.Unlock()
 			asked = append(asked, c.Addr+" "+c.Datacenter)
@@ -305,7 +305,7 @@ func TestRunAsksPortsThatMembersName(t *testing.T) {
 	}}
 	cfg := Config{
 		Key: fp, LAN: lan, TLS: trusting, HTTPPort: 8500, APIPorts: map[string][]int{"open": {8500, 80}, "secure": {443}},
-		Probe: func(_ context.Context, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
+		Probe: func(_ context.Context, c rpcprobe.Config) rpcprobe.Result {
 			switch c.Addr {
 			case "10.0.0.1:80":
 				return *behind(c.Addr, rpcprobe.BehindHTTP)
@@ -315,7 +315,7 @@ func TestRunAsksPortsThatMembersName(t *testing.T) {
 				return *behind(c.Addr, rpcprobe.BehindNobody)
 			}
 			t.Errorf("%s was asked", c.Addr)
-			return rpcprobe.ProbeResult{}
+			return rpcprobe.Result{}
 		},
 	}
 	saw := func() string {
@@ -352,7 +352,7 @@ func TestRunAlone(t *testing.T) {
 		for i := range n {
 			lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.1", false, serf.StatusAlive))
 		}
-		cfg := Config{Key: fp, LAN: lan, Says: saysStrict, Probe: func(_ context.Context, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
+		cfg := Config{Key: fp, LAN: lan, Says: saysStrict, Probe: func(_ context.Context, c rpcprobe.Config) rpcprobe.Result {
 			return *behind(c.Addr, rpcprobe.BehindNobody)
 		}}
 		r, err := Run(context.Background(), cfg, AllPools)
@@ -395,7 +395,7 @@ func TestRunIsBounded(t *testing.T) {
 				}
 				close(answer)
 			}()
-			nobody := func(_ context.Context, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
+			nobody := func(_ context.Context, c rpcprobe.Config) rpcprobe.Result {
 				return *behind(c.Addr, rpcprobe.BehindNobody)
 			}
 			cfg := Config{LAN: lan, Says: saysStrict, Probe: nobody}

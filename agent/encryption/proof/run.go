@@ -59,7 +59,7 @@ type Config struct {
 	// are only used for their inventory (the list of keys, certificates and listeners). If Says is nil, no member is strict.
 	Says func(context.Context, gossip.Member) ([]wire.EncryptionReport, error)
 	// Probe probes a TCP port. Nil means rpc.Probe.
-	Probe func(context.Context, rpcprobe.ProbeConfig) rpcprobe.ProbeResult
+	Probe func(context.Context, rpcprobe.Config) rpcprobe.Result
 }
 
 // ErrBusy is returned if a verification is already running. An agent runs one at a time,
@@ -90,7 +90,7 @@ func PoolsFor(lanOnly bool) Pools {
 // pool and of network areas. It returns an error only if ctx ends first.
 func Run(ctx context.Context, cfg Config, pools Pools) (*Report, error) {
 	if cfg.Probe == nil {
-		cfg.Probe = rpcprobe.Probe
+		cfg.Probe = rpcprobe.Run
 	}
 	var jobs []*job
 	add := func(kind gossip.Kind, pool Pool) {
@@ -166,9 +166,9 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 			found.gossip = &r
 		})
 	}
-	startTCPProbe := func(result **rpcprobe.ProbeResult, port int, kind portKind) {
+	startTCPProbe := func(result **rpcprobe.Result, port int, kind portKind) {
 		wg.Go(func() {
-			r := cfg.Probe(ctx, rpcprobe.ProbeConfig{
+			r := cfg.Probe(ctx, rpcprobe.Config{
 				Addr: net.JoinHostPort(gm.Addr.String(), strconv.Itoa(port)), TLS: cfg.TLS, Datacenter: m.Datacenter,
 				LocalAddr: cfg.source(gm), HTTPS: kind == apiPort, MemberAPI: kind == apiPort, Timeout: connectTimeout,
 			})
@@ -188,14 +188,14 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 		if port := members.ParseTags(gm.Tags).RPCPort; port > 0 {
 			startTCPProbe(&found.rpc, int(port), rpcPort)
 		} else {
-			found.rpc = &rpcprobe.ProbeResult{Behind: rpcprobe.BehindNobody, Err: "it announces no RPC port"}
+			found.rpc = &rpcprobe.Result{Behind: rpcprobe.BehindNobody, Err: "it announces no RPC port"}
 		}
 	}
 	var ports []int
 	if m.Pool == gossip.LAN.String() {
 		ports = cfg.apiPorts(m.Name)
 	}
-	api := make([]*rpcprobe.ProbeResult, len(ports))
+	api := make([]*rpcprobe.Result, len(ports))
 	for i, port := range ports {
 		startTCPProbe(&api[i], port, apiPort)
 	}

@@ -237,9 +237,9 @@ func (p pool) Probe(_ context.Context, member gossip.Member) gossip.ProbeResult 
 	return gossip.ProbeResult{UDP: pings, TCP: pings}
 }
 
-func (c model) probePort(from *machine, cfg rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
+func (c model) probePort(from *machine, cfg rpcprobe.Config) rpcprobe.Result {
 	host, port, _ := net.SplitHostPort(cfg.Addr)
-	m, r := c.at(host), rpcprobe.ProbeResult{Addr: cfg.Addr, Behind: rpcprobe.BehindNobody}
+	m, r := c.at(host), rpcprobe.Result{Addr: cfg.Addr, Behind: rpcprobe.BehindNobody}
 	switch {
 	case port == "8300":
 		// A server of Consul finishes a handshake without any TLS setting, with a certificate of its service mesh.
@@ -296,7 +296,7 @@ func (c model) verify(t *testing.T, dc string) *proof.Report {
 	r, err := proof.Run(t.Context(), proof.Config{
 		Node: from.name, Datacenter: dc, Key: gossipSettings(from.gossip).Key, HTTPPort: 8500, HTTPSPort: 8501,
 		LAN: pool{cluster: c, from: from}, WAN: pool{cluster: c, from: from, wan: true},
-		Probe: func(_ context.Context, cfg rpcprobe.ProbeConfig) rpcprobe.ProbeResult { return c.probePort(from, cfg) },
+		Probe: func(_ context.Context, cfg rpcprobe.Config) rpcprobe.Result { return c.probePort(from, cfg) },
 		Says: func(_ context.Context, member gossip.Member) ([]wire.EncryptionReport, error) {
 			m := c.at(member.Addr.String())
 			if !m.reports() {

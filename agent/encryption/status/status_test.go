@@ -23,7 +23,7 @@ func TestAClientWaitsForASlowEncryptionStatus(t *testing.T) {
 		pool := rpcclient.NewPool(rpcclient.PoolConfig{Dialer: network})
 		defer pool.Close()
 		// This agent is not in dc1, so it cannot fall back to a query of its own.
-		r := &Reader{Router: rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{})}
+		r := &Reader{Router: rpcroute.New("dc1", pool, rpcroute.Options{})}
 		r.Router.SetServers("dc1", []rpcclient.Target{server.Target})
 		var reply wire.EncryptionStatus
 		err := r.askServers(t.Context(), &wire.EncryptionRequest{Datacenter: "dc1"}, &reply)

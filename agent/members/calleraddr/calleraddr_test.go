@@ -33,7 +33,7 @@ func TestCallerAddrIsAskedOfOneServer(t *testing.T) {
 		dialer := &hangingDialer{}
 		conns := rpcclient.NewPool(rpcclient.PoolConfig{Dialer: dialer})
 		defer conns.Close()
-		c, router := New(Config{Datacenter: "dc1"}), rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{})
+		c, router := New(Config{Datacenter: "dc1"}), rpcroute.New("dc1", conns, rpcroute.Options{})
 		c.UseConnections(conns, router)
 		router.SetServers("dc1", []rpcclient.Target{{Addr: "s1"}, {Addr: "s2"}, {Addr: "s3"}})
 		go c.askAny(t.Context(), new(string))

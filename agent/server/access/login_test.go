@@ -42,7 +42,7 @@ func loginServerWith(t *testing.T, ac access.Settings, change func(*wire.ACLAuth
 		t.Fatal(err)
 	}
 	log = &bytes.Buffer{}
-	e = servertest.New(r, rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", ACL: ac, Log: hclog.New(&hclog.LoggerOptions{Output: log, Level: hclog.Trace})})
+	e = servertest.New(r, rpcroute.New("dc1", pool, rpcroute.Options{}), tls, servertest.Options{Datacenter: "dc1", ACL: ac, Log: hclog.New(&hclog.LoggerOptions{Output: log, Level: hclog.Trace})})
 	key := tokentest.NewKey(t)
 	m := &wire.ACLAuthMethod{Name: "ci", Type: "jwt", Config: map[string]any{
 		"JWTValidationPubKeys": []any{tokentest.PublicPEM(t, key)}, "JWTSupportedAlgs": []any{"ES256"},

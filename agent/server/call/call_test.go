@@ -142,7 +142,7 @@ func TestBlockingQueryOutlivesItsServer(t *testing.T) {
 	servertest.Set(t, nodes[0].Methods, "a", "1")
 	pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { pool.Close() })
-	client := rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{})
+	client := rpcroute.New("dc1", pool, rpcroute.Options{})
 	client.SetServers("dc1", []rpcclient.Target{nodes[2].Target}) // this server stays the first choice
 	if err := client.Call(servertest.Context(t), "Status.Ping", wire.Empty{}, nil, rpcroute.CallOptions{}); err != nil {
 		t.Fatal(err)
@@ -193,7 +193,7 @@ func TestWriteIsNotSentTwice(t *testing.T) {
 // A leader that is replaced during a write does not know whether the write counts. It tries again only if that does no harm.
 func TestLeadershipLostDuringAWrite(t *testing.T) {
 	e, r := servertest.Alone(t)
-	router := rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{HoldTimeout: time.Minute})
+	router := rpcroute.New("dc1", nil, rpcroute.Options{HoldTimeout: time.Minute})
 	calls := call.New(call.Config{Server: call.Server{Router: router, Consensus: r, State: e.State, Log: hclog.NewNullLogger()}})
 	for method, want := range map[string]error{wire.MethodSecureSet: nil, wire.MethodKVSApply: raft.ErrLeadershipLost} {
 		answers := []error{fmt.Errorf("write: %w", raft.ErrLeadershipLost), nil}

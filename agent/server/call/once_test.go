@@ -56,14 +56,14 @@ func interruptAt(leader *servertest.FakeRaft, moment string, fault func()) {
 
 // clientOf returns the calls of a client agent.
 func clientOf(t testing.TB, servers ...rpcclient.Target) *rpcroute.Writer {
-	return clientWith(t, rpcroute.RouterOptions{}, servers...)
+	return clientWith(t, rpcroute.Options{}, servers...)
 }
 
-func clientWith(t testing.TB, o rpcroute.RouterOptions, servers ...rpcclient.Target) *rpcroute.Writer {
+func clientWith(t testing.TB, o rpcroute.Options, servers ...rpcclient.Target) *rpcroute.Writer {
 	pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { pool.Close() })
 	dc := servers[0].Datacenter
-	router := rpcroute.NewRouter(dc, pool, o)
+	router := rpcroute.New(dc, pool, o)
 	router.SetServers(dc, servers)
 	return router.Writer(func() bool { return true })
 }
@@ -190,7 +190,7 @@ func TestAWriteWithAnOldMarkSurvivesALostAnswer(t *testing.T) {
 	t.Parallel()
 	_, nodes := servertest.StartCluster(t, "a", "b")
 	leader := nodes[0]
-	client := clientWith(t, rpcroute.RouterOptions{Rate: 1e-6, Burst: 2}, nodes[1].Target)
+	client := clientWith(t, rpcroute.Options{Rate: 1e-6, Burst: 2}, nodes[1].Target)
 	setOther := &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "other"}}
 	if err := client.Call(t.Context(), wire.MethodKVSApply, setOther, nil); err != nil {
 		t.Fatal(err)
@@ -209,7 +209,7 @@ func TestAWriteWhoseIDIsRefusedCountsOnceForTheRateLimit(t *testing.T) {
 	_, nodes := servertest.StartCluster(t, "a")
 	restoreItself(t, nodes[0].Raft)
 	nodes[0].Raft.FSM.RecentWrites().ResumeAfter(math.MaxUint64) // it refuses all IDs
-	client := clientWith(t, rpcroute.RouterOptions{Rate: 1e-6, Burst: 1}, nodes[0].Target)
+	client := clientWith(t, rpcroute.Options{Rate: 1e-6, Burst: 1}, nodes[0].Target)
 	for _, want := range []error{nil, wire.ErrRateLimited} {
 		if err := client.Call(t.Context(), wire.MethodKVSApply, createKey, nil); !errors.Is(err, want) {
 			t.Errorf("got %v, want %v", err, want)

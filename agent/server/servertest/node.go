@@ -115,7 +115,7 @@ func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 		pool.Dialer = o.Network
 	}
 	n.Pool = rpcclient.NewPool(pool)
-	n.Router = rpcroute.NewRouter(o.Datacenter, n.Pool, rpcroute.RouterOptions{HoldTimeout: cmp.Or(o.Hold, 2*time.Second)})
+	n.Router = rpcroute.New(o.Datacenter, n.Pool, rpcroute.Options{HoldTimeout: cmp.Or(o.Hold, 2*time.Second)})
 	s := newServer(n.Raft, n.Router, tls, o)
 	n.Methods, n.Server, n.ViewFor = s.Methods, s.RPC, s.ViewFor
 	ctx, cancel := context.WithCancel(context.Background())
@@ -152,7 +152,7 @@ func newServer(r *FakeRaft, router *rpcroute.Router, tls *tlsutil.Configurator, 
 		o.Authority = authority.New("", "")
 	}
 	if router == nil {
-		router = rpcroute.NewRouter(o.Datacenter, nil, rpcroute.RouterOptions{})
+		router = rpcroute.New(o.Datacenter, nil, rpcroute.Options{})
 	}
 	r.See(o.Members...)
 	store := func() *state.Store {
@@ -170,7 +170,7 @@ func newServer(r *FakeRaft, router *rpcroute.Router, tls *tlsutil.Configurator, 
 		Datacenter:   o.Datacenter,
 		StandIn:      server.RaftParts{Raft: r, State: store, Duties: r, Operator: &r.Operators, FSM: r.FSM, AppliedIndex: r.AppliedIndex},
 		Verification: verification.Settings{Enabled: o.VerifyEvery > 0, Interval: o.VerifyEvery},
-		Port:         rpcserver.ServerConfig{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
+		Port:         rpcserver.Config{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
 		FailoverNext: cmp.Or(o.Failover, time.Hour), FailoverTotal: time.Hour,
 		Trust: trust.Settings{
 			Datacenters: o.Datacenters,
@@ -300,5 +300,5 @@ func OnlyLeader(t testing.TB) (*FakeRaft, *rpcroute.Router) {
 	c.Leader = r
 	pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { pool.Close() })
-	return r, rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{})
+	return r, rpcroute.New("dc1", pool, rpcroute.Options{})
 }

@@ -151,7 +151,7 @@ func (c *RaftCluster) startAt(id string, addr netip.AddrPort, change func(*conse
 		c.t.Fatal(err)
 	}
 	cfg := server.Config{
-		AgentParts: server.AgentParts{NodeID: id, Log: log, Lookup: lc.LAN, Router: rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{})},
+		AgentParts: server.AgentParts{NodeID: id, Log: log, Lookup: lc.LAN, Router: rpcroute.New("dc1", nil, rpcroute.Options{})},
 		Datacenter: "dc1", RaftLog: raftLog, Leader: lc,
 	}
 	if c.Configure != nil {

@@ -69,7 +69,7 @@ func startIssuerWith(t *testing.T, change func(*server.Config), known ...serf.Me
 	cfg := server.Config{
 		AgentParts: server.AgentParts{
 			NodeID: "s1", TLS: i.tls, Lookup: members.List(func() []serf.Member { return known }),
-			Router: rpcroute.NewRouter("dc1", rpcclient.NewPool(rpcclient.PoolConfig{TLS: i.tls}), rpcroute.RouterOptions{}),
+			Router: rpcroute.New("dc1", rpcclient.NewPool(rpcclient.PoolConfig{TLS: i.tls}), rpcroute.Options{}),
 		},
 		Datacenter: "dc1", StandIn: server.RaftParts{Raft: node, State: node.FSM.State, Duties: node, Operator: &servertest.Operators{}},
 		Trust: trust.Settings{Settings: certificates.Settings{Domain: "consul", TLS: i.tls, Authority: auth}},
@@ -462,7 +462,7 @@ func TestSecretsWaitForTheLog(t *testing.T) {
 	var raft *servertest.FakeRaft
 	i := startIssuerWith(t, func(c *server.Config) {
 		raft, c.Trust.AutoEncrypt = c.StandIn.Raft.(*servertest.FakeRaft), true
-		c.Router = rpcroute.NewRouter("dc1", rpcclient.NewPool(rpcclient.PoolConfig{}), rpcroute.RouterOptions{HoldTimeout: 20 * time.Millisecond})
+		c.Router = rpcroute.New("dc1", rpcclient.NewPool(rpcclient.PoolConfig{}), rpcroute.Options{HoldTimeout: 20 * time.Millisecond})
 	})
 	raft.Locked(func() { raft.Early = true })
 	if _, _, err := i.autoEncrypt(t, "dc1", clientNamed("web1")); !errors.Is(err, wire.ErrNotReady) {

@@ -220,7 +220,7 @@ func TestRotateFirstCA(t *testing.T) {
 		c.Lead(raft)
 		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: tls})
 		defer pool.Close()
-		e := servertest.New(raft, rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", Authority: own})
+		e := servertest.New(raft, rpcroute.New("dc1", pool, rpcroute.Options{}), tls, servertest.Options{Datacenter: "dc1", Authority: own})
 		done := make(chan error, 1)
 		go func() {
 			done <- e.Call(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.CAChangeReply{})

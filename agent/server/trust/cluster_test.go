@@ -67,7 +67,7 @@ func repeat(t testing.TB, step func()) (stop func()) {
 func startStandIn(t testing.TB, conf *tlsutil.Configurator, method string, reply func() any) rpcclient.Target {
 	t.Helper()
 	handle := func(_ context.Context, c *rpcserver.Call) error { return c.Reply(reply()) }
-	server, err := rpcserver.NewServer(rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{method: {Access: wire.AllowServer, Handle: handle}}})
+	server, err := rpcserver.New(rpcserver.Config{TLS: conf, Table: rpcserver.Table{method: {Access: wire.AllowServer, Handle: handle}}})
 	must(t, err)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)

@@ -63,7 +63,7 @@ func newFake(t *testing.T) *fake {
 	must(t, err)
 	f.token = authority.NewJoinToken(f.caHash(t), "dc1", "consul")
 
-	s, err := rpcserver.NewServer(rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{
+	s, err := rpcserver.New(rpcserver.Config{TLS: conf, Table: rpcserver.Table{
 		"Authority.Join": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpcserver.Call) error {
 			var r wire.JoinRequest
 			if err := c.Decode(&r); err != nil {

@@ -16,9 +16,9 @@ import (
 // A blocking query waits for the only server of another datacenter while that restarts.
 func TestQueryWaitsForAnotherDatacenter(t *testing.T) {
 	t.Parallel()
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: rpctest.Patience})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: rpctest.Patience})
 	var calls atomic.Int32
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: rpcserver.Table{
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{
 		"KVS.Get": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error {
 			if calls.Add(1) > 1 {
 				return c.Reply(nil)

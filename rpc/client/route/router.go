@@ -16,8 +16,8 @@ import (
 	rpcclient "lictor/rpc/client"
 )
 
-// RouterOptions configures a Router. Zero fields mean the defaults in the comments.
-type RouterOptions struct {
+// Options configures a Router. Zero fields mean the defaults in the comments.
+type Options struct {
 	HoldTimeout time.Duration // performance.rpc_hold_timeout; 7s
 	Rate        float64       // limits.rpc_rate, in calls per second; no limit
 	Burst       int           // limits.rpc_max_burst; 1000
@@ -36,7 +36,7 @@ type RouterOptions struct {
 type Router struct {
 	local             string // the name of this agent's datacenter
 	pool              *rpcclient.Pool
-	opts              RouterOptions
+	opts              Options
 	limit             *rate.Limiter
 	leaderQueryWanted chan struct{} // tells Run to ask a server for the leader
 	// searches lets all blocking queries that leave one server share one search for another server.
@@ -57,9 +57,9 @@ type Router struct {
 	leaderlessAt map[string]time.Time
 }
 
-// NewRouter returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
+// New returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
 // tells it when a server stops answering. So a pool should have only one router.
-func NewRouter(localDC string, pool *rpcclient.Pool, o RouterOptions) *Router {
+func New(localDC string, pool *rpcclient.Pool, o Options) *Router {
 	o.HoldTimeout = cmp.Or(o.HoldTimeout, 7*time.Second)
 	o.Burst = cmp.Or(o.Burst, 1000)
 	o.Rebalance = cmp.Or(o.Rebalance, 2*time.Minute)

@@ -42,7 +42,7 @@ func startVoters(t *testing.T, n int) *voters {
 			v.called = append(v.called, name)
 			return c.Reply(rpctest.Echo{})
 		}
-		_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: rpcserver.Table{
+		_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{
 			"KVS.Get":     {Access: wire.AllowAll, Handle: note},
 			"Status.Ping": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error { return c.Reply(nil) }},
 			"Status.Leader": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error {
@@ -84,7 +84,7 @@ func callLeader(t *testing.T, r *rpcroute.Router, method string) {
 
 func TestCallPrefersTheLeader(t *testing.T) {
 	v := startVoters(t, 3)
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{})
 	r.SetServers("dc1", v.targets)
 	for _, name := range []string{"server2", "server0", "server1"} {
 		r.SetLeader(name)
@@ -116,7 +116,7 @@ func TestCallPrefersTheLeader(t *testing.T) {
 // Servers come and go, and lead in turn, while others call them. All calls are answered.
 func TestServersChangeDuringCalls(t *testing.T) {
 	v := startVoters(t, 3)
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{})
 	r.SetServers("dc1", v.targets)
 	var all sync.WaitGroup
 	for range 4 {
@@ -150,7 +150,7 @@ func TestServersChangeDuringCalls(t *testing.T) {
 // again.
 func TestCallAfterAWrongHint(t *testing.T) {
 	v := startVoters(t, 3)
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{})
 	r.SetServers("dc1", v.targets)
 	wrong := r.Servers("dc1")[1].Name
 	r.SetLeader(wrong)
@@ -169,7 +169,7 @@ func TestCallWithADeadLeader(t *testing.T) {
 	v := startVoters(t, 2)
 	dead := rpcclient.Target{Addr: "127.0.0.1:1", Datacenter: "dc1", Name: "dead"}
 	// No pause: each server is tried once, at once, wherever the dead one is.
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: time.Hour})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: time.Hour})
 	for range 5 {
 		r.SetServers("dc1", nil)
 		r.SetServers("dc1", append(slices.Clone(v.targets), dead))
@@ -180,7 +180,7 @@ func TestCallWithADeadLeader(t *testing.T) {
 			t.Errorf("called %v", got)
 		}
 	}
-	r = rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: 1})
+	r = rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: 1})
 	r.SetServers("dc1", []rpcclient.Target{dead})
 	r.SetLeader("dead")
 	if err := r.Call(rpctest.WithTimeout(t), "KVS.Get", rpctest.Echo{}, nil, rpcroute.CallOptions{}); err == nil || errors.Is(err, wire.ErrNoServers) {
@@ -191,7 +191,7 @@ func TestCallWithADeadLeader(t *testing.T) {
 func TestCallInALargeCluster(t *testing.T) {
 	v := startVoters(t, 3)
 	nodes := 0
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{Nodes: func() int { return nodes }})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{Nodes: func() int { return nodes }})
 	r.SetServers("dc1", v.targets)
 	for _, nodes = range []int{512, 513} { // the servers stay the same while the cluster grows
 		list := r.Servers("dc1")
@@ -212,7 +212,7 @@ func TestCallInALargeCluster(t *testing.T) {
 func TestRouterAsksWhoLeads(t *testing.T) {
 	t.Parallel()
 	v := startVoters(t, 3)
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{FollowLeader: true})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{FollowLeader: true})
 	r.SetServers("dc1", v.targets)
 	says := func(want rpcclient.Target) {
 		v.mu.Lock()
@@ -254,7 +254,7 @@ func TestRouterAsksWhoLeads(t *testing.T) {
 // With FailFast, Call does not wait for the hold timeout.
 func TestCallWithFailFast(t *testing.T) {
 	v := startVoters(t, 2)
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: time.Hour})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: time.Hour})
 	call := func(dc, method string) error {
 		return r.Call(rpctest.WithTimeout(t), method, rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: dc, FailFast: true})
 	}
@@ -287,8 +287,8 @@ func TestCallWithFailFast(t *testing.T) {
 // Nobody waits for another datacenter in which no server takes a connection. One that does is enough.
 func TestADatacenterThatIsDown(t *testing.T) {
 	t.Parallel()
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: 24 * time.Hour})
-	_, alive := rpctest.Serve(t, rpcserver.ServerConfig{})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: 24 * time.Hour})
+	_, alive := rpctest.Serve(t, rpcserver.Config{})
 	alive.Datacenter = "dc2"
 	down := []rpcclient.Target{{Name: "a", Datacenter: "dc2", Addr: "127.0.0.1:1"}, {Name: "b", Datacenter: "dc2", Addr: "127.0.0.2:1"}}
 	for _, step := range []struct {
@@ -310,7 +310,7 @@ func TestADatacenterThatIsDown(t *testing.T) {
 // If all servers of this datacenter refuse connections, a stale read fails at once. Blocking queries and calls that need a leader wait.
 func TestOwnServersThatAreDown(t *testing.T) {
 	t.Parallel()
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: 24 * time.Hour})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: 24 * time.Hour})
 	r.SetServers("dc1", []rpcclient.Target{{Name: "a", Datacenter: "dc1", Addr: "127.0.0.1:1"}})
 	for _, row := range []struct {
 		method string
@@ -339,7 +339,7 @@ func TestOwnServersThatAreDown(t *testing.T) {
 func TestCallGoesOnWhenTheFirstServerIsFound(t *testing.T) {
 	t.Parallel()
 	v := startVoters(t, 1)
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: 24 * time.Hour})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: 24 * time.Hour})
 	time.AfterFunc(100*time.Millisecond, func() { r.SetServers("dc1", v.targets) })
 	callLeader(t, r, "KVS.Get")
 }
@@ -347,7 +347,7 @@ func TestCallGoesOnWhenTheFirstServerIsFound(t *testing.T) {
 func TestIsReachable(t *testing.T) {
 	t.Parallel()
 	dead, live := rpcclient.Target{Name: "dead", Datacenter: "dc1", Addr: "127.0.0.1:1"}, startVoters(t, 1).targets[0]
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{})
 	for name, row := range map[string]struct {
 		servers []rpcclient.Target
 		want    bool
@@ -382,10 +382,10 @@ func TestHoldTimeOfBlockingQueries(t *testing.T) {
 			return c.Reply(nil)
 		}},
 	}
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: hold})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: hold})
 	var targets []rpcclient.Target
 	for i := range 2 {
-		_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: table})
+		_, target := rpctest.Serve(t, rpcserver.Config{Table: table})
 		target.Name = fmt.Sprintf("server%d", i)
 		targets = append(targets, target)
 	}
@@ -407,13 +407,13 @@ func TestWritesThatConsulRefuses(t *testing.T) {
 		"rpc error making call: EOF":                                                                        false,
 	} {
 		var calls atomic.Int32
-		_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: rpcserver.Table{"KVS.Apply": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error {
+		_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{"KVS.Apply": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error {
 			if calls.Add(1) == 1 {
 				return wire.Error(answer)
 			}
 			return c.Reply(nil)
 		}}}})
-		r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: 7 * time.Second})
+		r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: 7 * time.Second})
 		r.SetServers("dc1", []rpcclient.Target{target})
 		if err := r.Call(rpctest.WithTimeout(t), "KVS.Apply", rpctest.Echo{}, nil, rpcroute.CallOptions{}); (err == nil) != again {
 			t.Errorf("after %q: %v", answer, err)
@@ -431,13 +431,13 @@ func TestAReadThatConsulHasLost(t *testing.T) {
 		t.Run(answer, func(t *testing.T) {
 			t.Parallel()
 			var calls atomic.Int32
-			_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: rpcserver.Table{"KVS.Get": {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error {
+			_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{"KVS.Get": {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error {
 				if calls.Add(1) == 1 {
 					return wire.Error(answer)
 				}
 				return nil
 			}}}})
-			r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{})
+			r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{})
 			r.SetServers("dc1", []rpcclient.Target{target})
 			callLeader(t, r, "KVS.Get")
 		})
@@ -454,7 +454,7 @@ func TestCallsWaitForTheMemoryOfAServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	var mu sync.Mutex
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{
+	_, target := rpctest.Serve(t, rpcserver.Config{
 		Table:  rpcserver.Table{"KVS.Apply": {Access: wire.AllowAll, Body: rpcserver.AnyBody, Handle: func(context.Context, *rpcserver.Call) error { return nil }}},
 		Memory: budget,
 		OnLimit: func(name limit.Name, _ error) {
@@ -465,7 +465,7 @@ func TestCallsWaitForTheMemoryOfAServer(t *testing.T) {
 			}
 		},
 	})
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{HoldTimeout: 20 * time.Millisecond})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: 20 * time.Millisecond})
 	r.SetServers("dc1", []rpcclient.Target{target})
 	if err := r.Call(rpctest.WithTimeout(t), "KVS.Apply", rpctest.Echo{Bytes: make([]byte, 300<<10)}, nil, rpcroute.CallOptions{}); err != nil {
 		t.Error(err)

@@ -18,13 +18,13 @@ import (
 func TestHeadStartWithoutAnAnswer(t *testing.T) {
 	t.Parallel()
 	var calls atomic.Int32
-	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: rpcserver.Table{
+	_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{
 		"KVS.Get": {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error {
 			calls.Add(1)
 			return errors.New("no such luck")
 		}},
 	}})
-	r := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{})
+	r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{})
 	r.SetServers("dc1", []rpcclient.Target{target})
 	reply := "as it was"
 	args := &wire.KeyRequest{QueryOptions: wire.QueryOptions{HeadStart: time.Minute}}

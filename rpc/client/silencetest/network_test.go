@@ -117,7 +117,7 @@ func simulate(t *testing.T, s setup, test func(*testing.T, *cluster)) {
 		if s.remote {
 			local = "dc2"
 		}
-		c.router = rpcroute.NewRouter(local, c.pool, rpcroute.RouterOptions{
+		c.router = rpcroute.New(local, c.pool, rpcroute.Options{
 			FollowLeader: !s.remote, Nodes: func() int { return int(c.nodes.Load()) }, Gossip: c,
 		})
 		c.streams = subscribe.NewClient(c.pool.Dial)
@@ -173,7 +173,7 @@ func (c *cluster) startServer(t *testing.T, i int) {
 	for method := range wire.Methods {
 		table[method] = rpcserver.Row{Access: wire.AllowAll, Handle: s.handle}
 	}
-	rs, err := rpcserver.NewServer(rpcserver.ServerConfig{Table: table, TLS: c.tls, Snapshot: s.serveSnapshot, GRPC: s.serveStreams})
+	rs, err := rpcserver.New(rpcserver.Config{Table: table, TLS: c.tls, Snapshot: s.serveSnapshot, GRPC: s.serveStreams})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -108,7 +108,7 @@ func Configurator(t testing.TB, s tlsutil.Stanza) *tlsutil.Configurator {
 }
 
 // Serve runs a server on a free port until the test ends.
-func Serve(t testing.TB, cfg rpcserver.ServerConfig) (*rpcserver.Server, rpcclient.Target) {
+func Serve(t testing.TB, cfg rpcserver.Config) (*rpcserver.Server, rpcclient.Target) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -118,12 +118,12 @@ func Serve(t testing.TB, cfg rpcserver.ServerConfig) (*rpcserver.Server, rpcclie
 }
 
 // ServeOn is like Serve, with a listener of the caller.
-func ServeOn(t testing.TB, ln net.Listener, cfg rpcserver.ServerConfig) (*rpcserver.Server, rpcclient.Target) {
+func ServeOn(t testing.TB, ln net.Listener, cfg rpcserver.Config) (*rpcserver.Server, rpcclient.Target) {
 	t.Helper()
 	if cfg.Table == nil {
 		cfg.Table = Table()
 	}
-	s, err := rpcserver.NewServer(cfg)
+	s, err := rpcserver.New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
