@@ -67,12 +67,7 @@ func TestSnapshotsDoNotChangeDigests(t *testing.T) {
 		log := capturedLog(t, name)
 		check(name, log, len(log)/4)
 	}
-	both := append(randomLog(t, 7, 400), &raft.Log{Index: 401, Type: raft.LogCommand, Data: fsm.Format2SwitchEntry()})
-	for _, e := range format2Log(t, 8, 400) {
-		e.Index += 401
-		both = append(both, e)
-	}
-	check("both formats", both, 47)
+	check("both formats", logOfBothFormats(t, 400), 47)
 	check("a node in another case", logOf(t,
 		randomRequest{fsm.Register, wire.RegisterRequest{Node: "node", Service: &wire.NodeService{Service: "web"}}},
 		randomRequest{fsm.Register, wire.RegisterRequest{Node: "NODE", Address: "10.0.0.1"}},
@@ -103,7 +98,7 @@ func TestSnapshotsOfConsulHaveTheDigestsOfItsLog(t *testing.T) {
 // StateAt gives the state after exactly one entry, wherever the batches end, and whether it is asked before or after that entry.
 func TestStateAtAnIndexInsideABatch(t *testing.T) {
 	t.Parallel()
-	log := format2Log(t, 3, 30)
+	log := randomLog(t, 3, 30)
 	reference := newFSM(t)
 	reference.ApplyBatch(log[:9])
 	for _, e := range log[9:] {

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"bufio"
 	"bytes"
 	"maps"
 	"slices"
@@ -35,7 +34,7 @@ func TestNamesOfRecords(t *testing.T) {
 
 func TestInspectCountsLikeConsul(t *testing.T) {
 	var snapshot bytes.Buffer
-	w := newRecordWriter(bufio.NewWriter(&snapshot), 7)
+	w := newRecordWriter(&snapshot, 7)
 	w.record(Register, &wire.RegisterRequest{Node: "n"})
 	w.record(Register, &wire.RegisterRequest{Node: "n", Service: &wire.NodeService{ID: "s"}})
 	w.record(Register, &wire.RegisterRequest{Node: "n", Check: &wire.HealthCheck{CheckID: "c"}})

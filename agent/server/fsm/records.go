@@ -122,7 +122,8 @@ var sharedIndexes = []string{
 	counterRoots, counterProvider, counterSerial,
 }
 
-// recordWriter writes a snapshot of format 2.
+// recordWriter writes the objects of a snapshot. Nodes must come before their services and checks. After an error, nothing
+// more is written, and all later calls return that error. The caller calls end after the last object.
 type recordWriter struct {
 	out   *bufio.Writer
 	buf   []byte
@@ -139,8 +140,9 @@ type recordWriter struct {
 	collector         *state.Restore // fills lictorObjects
 }
 
-func newRecordWriter(out *bufio.Writer, lastIndex uint64) *recordWriter {
-	w := &recordWriter{out: out, nodes: map[string]*wire.RegisterRequest{}, lictorObjects: state.New()}
+// newRecordWriter begins a snapshot. lastIndex is the index of the last entry whose effect is in it.
+func newRecordWriter(dst io.Writer, lastIndex uint64) *recordWriter {
+	w := &recordWriter{out: bufio.NewWriterSize(dst, bufferSize), nodes: map[string]*wire.RegisterRequest{}, lictorObjects: state.New()}
 	w.collector = w.lictorObjects.Restore()
 	w.pieces.ChunkMap = raftchunking.ChunkMap{}
 	w.write(nil, header{lastIndex})
@@ -159,7 +161,7 @@ func (w *recordWriter) write(prefix []byte, v any) {
 
 func (w *recordWriter) record(t MessageType, v any) { w.write([]byte{byte(t)}, v) }
 
-// put implements writer. Most objects become a record at once, in the form that Consul expects. Indexes, the chunks of large
+// put writes an object. Most objects become a record at once, in the form that Consul expects. Indexes, the chunks of large
 // commands, and the objects that only Lictor has are collected for end.
 func (w *recordWriter) put(obj any) error {
 	if w.err != nil {

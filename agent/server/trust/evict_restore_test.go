@@ -30,11 +30,11 @@ func (c *rosterCluster) saveSnapshot() (restore func()) {
 	return func() {
 		c.t.Helper()
 		c.leader.Raft.Locked(func() { // the agents write nothing meanwhile
-			const withACL, format1 = true, false
+			const withACL = true
 			current := c.state().Snapshot()
 			defer current.Close()
 			var merged bytes.Buffer
-			_, err := fsm.Merge(&merged, bytes.NewReader(saved.Bytes()), current, withACL, format1, c.leader.Raft.Applied)
+			_, err := fsm.Merge(&merged, bytes.NewReader(saved.Bytes()), current, withACL, c.leader.Raft.Applied)
 			must(c.t, err)
 			for _, server := range []*servertest.Node{c.leader, c.follower} {
 				must(c.t, server.Raft.FSM.Restore(io.NopCloser(bytes.NewReader(merged.Bytes()))))

@@ -92,7 +92,7 @@ func (c *cluster) archived(data []byte) (uint64, io.ReadCloser, error) {
 
 func (c *cluster) restore(saved []byte) {
 	var merged bytes.Buffer
-	_, err := fsm.Merge(&merged, bytes.NewReader(saved), c.machine.State().Snapshot(), false, false, c.index.Load())
+	_, err := fsm.Merge(&merged, bytes.NewReader(saved), c.machine.State().Snapshot(), false, c.index.Load())
 	must(c.t, err)
 	must(c.t, c.machine.Restore(io.NopCloser(&merged)))
 }
