@@ -10,14 +10,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// maxDepth limits the nesting of a body in format 1. consulMsgpack sets its own limit.
-const maxDepth = 32
-
 // maxInit is how much the decoder allocates at once for a length that the data declares.
 // Longer values grow in steps of this size, as their data is read.
 const maxInit = 1 << 20
 
-// msgpack encodes and decodes one format. It is safe for concurrent use. An encoder or decoder that has failed is not
+// msgpack encodes and decodes values. It is safe for concurrent use. An encoder or decoder that has failed is not
 // returned to its pool.
 type msgpack struct {
 	handle             *codec.MsgpackHandle
@@ -26,20 +23,16 @@ type msgpack struct {
 
 // consulMsgpack is Consul's encoding of log entries and snapshots: the old msgpack types only, times in their binary form, and
 // the names of fields as keys.
-var consulMsgpack = newMsgpack(func(h *codec.MsgpackHandle) {
-	h.TimeNotBuiltin, h.PositiveIntUnsigned = true, true
-	h.MaxDepth = wire.MaxStoredDepth
-})
+var consulMsgpack = newMsgpack()
 
-func newMsgpack(adjust func(*codec.MsgpackHandle)) *msgpack {
+func newMsgpack() *msgpack {
 	h := &codec.MsgpackHandle{}
-	h.RawToString = true
-	h.MaxDepth = maxDepth
+	h.RawToString, h.TimeNotBuiltin, h.PositiveIntUnsigned = true, true, true
+	h.MaxDepth = wire.MaxStoredDepth
 	h.MapType = reflect.TypeFor[map[string]any]()
 	h.MaxInitLen = maxInit
 	h.Canonical = true // sorts the keys of maps, so that equal values have equal bytes
 	h.ExplicitRelease = true
-	adjust(h)
 	m := &msgpack{handle: h}
 	m.encoders.New = func() any {
 		e := &encoder{}

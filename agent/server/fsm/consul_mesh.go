@@ -65,7 +65,7 @@ func ReadMeshData(src io.Reader) (*MeshData, error) {
 		}
 		return nil
 	}
-	_, err := readRecords(src, func(r Record) error {
+	err := readRecords(src, func(r Record) error {
 		if r.kind != recordIndex && !slices.Contains(meshKinds, r.kind) {
 			return nil
 		}

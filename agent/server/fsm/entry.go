@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"lictor/agent/server/fsm/oldformat"
 	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
@@ -101,7 +102,7 @@ func CheckEntry(b []byte) error {
 		return fmt.Errorf("%w: %s", ErrCorruptEntry, plural.Count(len(b), "byte"))
 	}
 	switch t := MessageType(b[0]); {
-	case isFormat1(b): // its type is checked when it is decoded
+	case oldformat.IsEntry(b): // its type is checked when it is decoded
 	case b[1] < 8: // no body of Consul's begins with such a small byte, so it is the number of a later format of Lictor
 		return fmt.Errorf("%w: type %d version %d: a newer version of this program wrote it", ErrUnknownEntry, b[0], b[1])
 	case typeInLog(t) == nil && t&mayIgnore == 0 && !isPeering(t):
@@ -124,8 +125,8 @@ func decodeEntry(b []byte) (command, error) {
 	if err := CheckEntry(b); err != nil {
 		return command{}, err
 	}
-	if isFormat1(b) {
-		return decodeFormat1Entry(b)
+	if oldformat.IsEntry(b) {
+		return format1Command(b)
 	}
 	t := MessageType(b[0])
 	if t == peeringDelete {

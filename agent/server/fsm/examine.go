@@ -51,7 +51,7 @@ func NewExaminer() *Examiner { return &Examiner{} }
 
 // Snapshot examines a snapshot. It returns an error if Lictor cannot read it.
 func (x *Examiner) Snapshot(src io.Reader) error {
-	_, err := readRecords(src, x.examineRecord)
+	err := readRecords(src, x.examineRecord)
 	return explainUnreadable(err)
 }
 
@@ -67,7 +67,7 @@ func (x *Examiner) examineRecord(r Record) error {
 	x.found.Records++
 	x.found.UndatedNodes = x.found.UndatedNodes || r.undated
 	x.isLictorsArchive = x.isLictorsArchive || r.portable
-	if r.format1 { // the format of Lictor's first release
+	if r.format1 {
 		x.ByLictor = true
 	} else if !r.portable { // skip Lictor's metadata in its form for archives (see Portable), as a server that starts from it would
 		x.examineValue(MessageType(r.kind), r.value)

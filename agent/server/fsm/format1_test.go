@@ -18,14 +18,13 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/fsm"
+	"lictor/agent/server/fsm/oldformat"
 	"lictor/agent/server/state"
 )
 
 // format1Snapshots has the number of entries after which each stored log of format 1 was saved as a snapshot. Together, the snapshots have
 // every type of record. No program writes these files again.
 var format1Snapshots = map[string]int{"examples": 38, "random-0": 876, "random-1": 956, "random-2": 643}
-
-const format1Magic = "lictor-state"
 
 func format1File(t testing.TB, name string) []byte {
 	t.Helper()
@@ -135,7 +134,7 @@ func TestDamagedSnapshotOfFormat1IsRefused(t *testing.T) {
 		return err
 	}
 	other := bytes.Clone(good)
-	other[len(format1Magic)] = 7
+	other[len(oldformat.SnapshotMagic)] = 7
 	if text := refused("another version", other, fsm.ErrSnapshotVersion).Error(); !strings.Contains(text, "version 7") || !strings.Contains(text, "version 1") {
 		t.Errorf("both versions are named: %s", text)
 	}
@@ -147,7 +146,7 @@ func TestDamagedSnapshotOfFormat1IsRefused(t *testing.T) {
 		if _, err := fsm.Merge(io.Discard, bytes.NewReader(good[:i]), current, false, 0); !errors.Is(err, fsm.ErrSnapshotCorrupt) {
 			t.Fatalf("merge, cut at %d: %v", i, err)
 		}
-		if i != len(format1Magic) {
+		if i != len(oldformat.SnapshotMagic) {
 			b := bytes.Clone(good)
 			b[i] ^= 1
 			refused(fmt.Sprintf("a changed bit at %d", i), b, fsm.ErrSnapshotCorrupt)

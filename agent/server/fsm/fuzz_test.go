@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/fsm"
+	"lictor/agent/server/fsm/oldformat"
 	"lictor/rpc/wire"
 )
 
@@ -82,7 +83,7 @@ func FuzzSnapshot(f *testing.F) {
 		f.Add(good)
 		f.Add(good[:len(good)/2])
 	}
-	f.Add(append([]byte(format1Magic+"\x01\x05"), 0xff, 0xff, 0xff, 0xff, 0x03))
+	f.Add(append([]byte(oldformat.SnapshotMagic+"\x01\x05"), 0xff, 0xff, 0xff, 0xff, 0x03))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m := newFSM(t)
 		old := m.State()
@@ -128,7 +129,7 @@ func FuzzSnapshotRecord(f *testing.F) {
 
 // FuzzSnapshotRecordOfFormat1 restores a snapshot of format 1 that is valid except for one record of any bytes.
 func FuzzSnapshotRecordOfFormat1(f *testing.F) {
-	for b := format1File(f, "random-1.snap")[len(format1Magic)+1:]; b[0] != 0; {
+	for b := format1File(f, "random-1.snap")[len(oldformat.SnapshotMagic)+1:]; b[0] != 0; {
 		n, used := binary.Uvarint(b[1:])
 		end := 1 + used + int(n)
 		f.Add(b[0], b[1+used:end])
@@ -136,7 +137,7 @@ func FuzzSnapshotRecordOfFormat1(f *testing.F) {
 	}
 	f.Add(byte(3), []byte{0x81, 0xa4, 'N', 'o', 'd', 'e', 0xa1, 'a'})
 	f.Fuzz(func(t *testing.T, kind byte, body []byte) {
-		b := append([]byte(format1Magic+"\x01"), kind)
+		b := append([]byte(oldformat.SnapshotMagic+"\x01"), kind)
 		b = append(binary.AppendUvarint(b, uint64(len(body))), body...)
 		crc := crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))
 		b = binary.BigEndian.AppendUint64(append(b, 0, 12), 1)

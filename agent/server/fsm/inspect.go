@@ -14,7 +14,7 @@ import (
 // error if the snapshot is damaged. The header is not reported as a record: its size is added to the first record.
 func Inspect(src io.Reader, visit func(Record) error) error {
 	headerSize := 0
-	_, err := readRecords(src, func(r Record) error {
+	err := readRecords(src, func(r Record) error {
 		if index, ok := r.value.(*namedIndex); ok && index.Key == "" { // readRecords passes the header in this form
 			headerSize = r.Size
 			return nil

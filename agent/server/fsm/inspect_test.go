@@ -3,6 +3,9 @@ package fsm
 import (
 	"bytes"
 	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -23,12 +26,25 @@ func TestNamesOfRecords(t *testing.T) {
 			t.Errorf("type %d is called %s, want %q", number, record.name, want[number])
 		}
 	}
-	onlyLictor := []string{"CARoots", "JoinTokens", "Revocations", "SecurePlan", "ACLTokenUses", "Areas"}
-	known := slices.AppendSeq(onlyLictor, maps.Values(want))
-	for number, record := range format1Records {
-		if record != nil && !slices.Contains(known, record.name) {
-			t.Errorf("type %d of format 1 is called %s", number, record.name)
+	known := slices.AppendSeq([]string{"CARoots", "JoinTokens", "Revocations", "SecurePlan", "ACLTokenUses", "Areas"}, maps.Values(want))
+	objectTypes := map[reflect.Type]bool{}
+	files, _ := filepath.Glob("testdata/format1/*.snap")
+	for _, file := range files {
+		old, err := os.ReadFile(file)
+		if err == nil {
+			err = Inspect(bytes.NewReader(old), func(r Record) error {
+				if objectTypes[reflect.TypeOf(r.value)] = true; !slices.Contains(known, r.Type) {
+					t.Errorf("a %T of format 1 is called %s", r.value, r.Type)
+				}
+				return nil
+			})
 		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(objectTypes) != 21 {
+		t.Errorf("the stored snapshots have %d of the 21 types of format 1", len(objectTypes))
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 
 // A snapshot has Consul's format: a header, followed by records. A record is a type byte and a msgpack value. There are
 // no length prefixes and no end mark. The checksum is kept outside: in the archive, or in Raft's snapshot directory.
-// This is called format 2. Format 1 is that of Lictor's first release (see format1.go).
+// This is called format 2. For format 1, see package oldformat.
 
 // magic is the beginning of every snapshot: a msgpack map with the key LastIndex.
 const magic = "\x81\xa9LastIndex"
@@ -66,7 +66,7 @@ var consulRecords = recordTypes{
 	recordResource:      recordOf[[]byte]("Resource"),
 }
 
-// recordTypes has the types of the records of one format, by number.
+// recordTypes has the types of records, by number.
 type recordTypes []*recordType
 
 type recordType struct {

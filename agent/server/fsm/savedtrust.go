@@ -40,6 +40,6 @@ func ReadTrust(saved io.Reader) (t SavedTrust, err error) {
 		}
 		return nil
 	}
-	_, err = readRecords(saved, func(r Record) error { return r.putObjects(add) })
+	err = readRecords(saved, func(r Record) error { return r.putObjects(add) })
 	return t, err
 }

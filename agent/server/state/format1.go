@@ -35,18 +35,16 @@ type (
 	format2 struct{ *Write } // Consul's rules
 )
 
-// UseFormat1 sets whether the next operations follow the rules of format 1.
-func (w *Write) UseFormat1(isFormat1 bool) {
-	w.rules = format2{w}
-	if isFormat1 {
-		w.rules = format1{w}
-	}
-}
+// UseFormat1 makes the next operations follow the rules of format 1.
+func (w *Write) UseFormat1() { w.rules = format1{w} }
+
+// UseFormat2 returns to the rules with which a write begins.
+func (w *Write) UseFormat2() { w.rules = format2{w} }
 
 // TxnFormat1 is like TxnRW, by the rules of format 1.
 func (s *Store) TxnFormat1(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire.TxnError) {
 	w := s.Begin()
-	w.UseFormat1(true)
+	w.UseFormat1()
 	return w.commitOps(idx, ops)
 }
 

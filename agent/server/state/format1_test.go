@@ -16,7 +16,9 @@ func TestFormat1GivesAnOldNameNoIndex(t *testing.T) {
 		t.Helper()
 		r.Node = "a"
 		if err := s.Write(func(w *state.Write) error {
-			w.UseFormat1(format1)
+			if format1 {
+				w.UseFormat1()
+			}
 			return w.EnsureRegistration(idx, &r)
 		}); err != nil {
 			t.Fatal(err)
@@ -47,7 +49,7 @@ func TestFormat1IgnoresConsulsCA(t *testing.T) {
 	if w.CARootsCAS(2, 0, roots) {
 		t.Error("by Consul's rules, a write that expects no CA has replaced one")
 	}
-	if w.UseFormat1(true); !w.CARootsCAS(3, 0, roots) {
+	if w.UseFormat1(); !w.CARootsCAS(3, 0, roots) {
 		t.Error("by the rules of format 1, Consul's CA has counted")
 	}
 }

@@ -70,7 +70,9 @@ func TestRulesOfBothFormats(t *testing.T) {
 				s := newStore(t)
 				for i, write := range test.writes {
 					w := s.Begin()
-					w.UseFormat1(format1)
+					if format1 {
+						w.UseFormat1()
+					}
 					if err := write(w, uint64(i+1)); err != nil && !format1 {
 						t.Fatal(err)
 					}
