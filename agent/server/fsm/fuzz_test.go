@@ -24,7 +24,7 @@ func FuzzLogEntry(f *testing.F) {
 		f.Add(e.Data)
 	}
 	byConsul := map[byte][]byte{} // the last entry of each type
-	for _, e := range slices.Concat(capturedLog(f, "all"), capturedLog(f, "acl-mesh")) {
+	for _, e := range slices.Concat(capturedLog(f, "random"), capturedLog(f, "acl-mesh")) {
 		if e.Type == raft.LogCommand && len(e.Extensions) == 0 {
 			byConsul[e.Data[0]] = e.Data
 		}
