@@ -58,7 +58,7 @@ var arrows = []struct {
 	{"lictor/agent/config/awsapi", nil, "the settings of Amazon's tools are the same for all its services"},
 	{"lictor/agent/server/state", []string{"lictor/agent/acl", "lictor/rpc/wire", "lictor/version"}, "a store knows nothing of who asks it"},
 	{"lictor/agent/server/fsm", []string{"lictor/agent/acl", "lictor/agent/server/state", "lictor/rpc/wire"}, "what a log entry does depends on the store alone"},
-	{"lictor/agent/server/fsm/oldformat", []string{"lictor/agent/server/state", "lictor/rpc/wire"}, "it reads old data, and does not know who applies it"},
+	{"lictor/agent/server/fsm/oldformat", []string{"lictor/agent/acl", "lictor/agent/trust/roster", "lictor/agent/server/state", "lictor/rpc/wire"}, "it reads old data, and does not know who applies it"},
 	{"lictor/agent/server/consensus", []string{"lictor/agent/server/fsm", "lictor/rpc"}, "it carries entries and does not know what they say"},
 	{"lictor/agent/server/consensus/storage", nil, "it keeps the log and the snapshots, and knows nothing about elections and messages"},
 	{"lictor/agent/server/snapshots/archive", []string{"lictor/agent/server/fsm"}, "an archive holds what the state machine wrote"},

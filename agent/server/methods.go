@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/data"
 	"lictor/agent/server/fsm"
+	"lictor/agent/server/fsm/oldformat"
 	"lictor/agent/server/state"
 	"lictor/agent/server/takeover"
 	"lictor/agent/server/trust"
@@ -75,7 +76,17 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		State: raft.State, Lookup: cfg.Lookup, Log: log, OnLimit: cfg.Port.OnLimit,
 	}
 	mayWriteNotes := func() bool { return raft.FSM != nil && raft.FSM.MayWriteNotes() }
-	control := access.Config{Server: server, Settings: cfg.ACL, MayWriteNotes: mayWriteNotes}
+	migration := &oldformat.Migration{
+		State: raft.State, Log: log,
+		SetTokens: func(ctx context.Context, req *state.ACLTokenSetRequest) error {
+			_, err := raft.Raft.Apply(ctx, fsm.ACLToken, req)
+			return err
+		},
+		WriteNotes: func(ctx context.Context, changes ...state.MetadataChange) error {
+			return m.calls.WriteNotes(ctx, changes...) // calls is built below
+		},
+	}
+	control := access.Config{Server: server, Settings: cfg.ACL, MayWriteNotes: mayWriteNotes, Migrate: migration.Migrate}
 	if cfg.LAN != nil {
 		control.Query = func(name string, payload []byte) error {
 			_, err := cfg.LAN.Query(name, payload, nil)
@@ -118,7 +129,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 	}, m.calls)
 	m.Trust = trust.New(trust.Config{
 		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Trust,
-		MayWriteNotes: mayWriteNotes, AppliedIndex: raft.AppliedIndex,
+		MayWriteNotes: mayWriteNotes, Migrate: migration.Migrate, AppliedIndex: raft.AppliedIndex,
 	}, m.calls)
 	allowsByDefault := !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write
 	if cfg.IntentionPolicy != "" {

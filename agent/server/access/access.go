@@ -18,6 +18,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
+	"lictor/agent/server/state"
 	"lictor/internal/flight"
 	"lictor/internal/limit/loglimit"
 	"lictor/internal/memory"
@@ -31,6 +32,8 @@ type Config struct {
 	Query func(name string, payload []byte) error
 	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
 	MayWriteNotes func() bool
+	// Migrate returns the current store without the objects of earlier builds, or nil when ctx has ended: see oldformat.Migration.
+	Migrate func(ctx context.Context) *state.Store
 }
 
 // Settings has the settings of access control by tokens. The zero value turns it off.

@@ -67,15 +67,8 @@ func (e *ACLSystem) Lead(ctx context.Context) {
 	if !e.Secondary() && ctx.Err() == nil && !bootstrapped(e.cfg.State()) {
 		e.log.Info("access control has no management token yet; to create one, run: lictor acl bootstrap")
 	}
-	var withoutIdleExpiry uint64 // the ID of a store: a restore replaces the store, and may bring such tokens back
-	for ctx.Err() == nil {
-		s, ws := e.cfg.State(), state.NewWatchSet()
-		if s.ID() != withoutIdleExpiry {
-			if e.removeIdleExpiry(ctx, s) {
-				withoutIdleExpiry = s.ID()
-			}
-			continue
-		}
+	for s := e.cfg.Migrate(ctx); s != nil; s = e.cfg.Migrate(ctx) { // a restore may bring old tokens that only seem to have expired
+		ws := state.NewWatchSet()
 		// The secret of Consul's servers becomes obsolete when the takeover from Consul is finished.
 		if _, isObsolete := s.ServersToken(ws); isObsolete {
 			e.deleteConsulServersToken(ctx)
@@ -184,33 +177,6 @@ func (e *ACLSystem) deleteConsulServersToken(ctx context.Context) {
 		e.log.Warn("could not delete the token of Consul's servers; it is no longer valid", "error", err)
 		sleep.For(ctx, writeRetryPause)
 	}
-}
-
-// removeIdleExpiry removes the expiration time from the login tokens to which an older build has given one without a MaxTokenTTL (see
-// state.HasIdleExpiry), even if that time has passed. It returns true if s has no such token. Until then, Lead calls it again, and deletes no
-// token.
-//
-// The log entries are ordinary writes of tokens, so older builds and Consul apply them too.
-func (e *ACLSystem) removeIdleExpiry(ctx context.Context, s *state.Store) (isDone bool) {
-	tokens := s.ACLTokensWithIdleExpiry()
-	for batch := range slices.Chunk(tokens, maxExpiredPerEntry) {
-		// With CAS, a token that was deleted or renewed meanwhile is left alone.
-		req := &state.ACLTokenSetRequest{ACLTokenOptions: state.ACLTokenOptions{CAS: true, AllowMissingLinks: true}}
-		for _, old := range batch {
-			t := *old
-			t.ExpirationTime, t.Hash = nil, acl.HashToken(old)
-			req.Tokens = append(req.Tokens, &t)
-		}
-		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLToken, req); err != nil {
-			if ctx.Err() == nil {
-				e.log.Warn("could not remove the expiration time from login tokens without a MaxTokenTTL; will try again", "error", err)
-				sleep.For(ctx, writeRetryPause)
-			}
-			return false
-		}
-		e.log.Info("removed the expiration time from login tokens without a MaxTokenTTL", "tokens", len(batch))
-	}
-	return len(tokens) == 0
 }
 
 // deleteExpiredTokens deletes a batch of expired tokens. If there are none, it waits until the next token expires, the tokens

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"lictor/agent/server/state"
+	"lictor/agent/server/fsm/oldformat"
 	"lictor/rpc/wire"
 )
 
@@ -92,7 +92,9 @@ func (m *merging) evictedWithTokens(restored []any) (nodes []string) {
 		}
 	}
 	now := time.Now()
-	willWork := func(t *wire.ACLToken) bool { return !t.Expired(now) || state.HasIdleExpiry(t, methods[t.AuthMethod]) }
+	willWork := func(t *wire.ACLToken) bool {
+		return !t.Expired(now) || oldformat.HasIdleExpiry(t, methods[t.AuthMethod])
+	}
 	oldest := now
 	for _, obj := range restored {
 		if t, ok := obj.(*wire.ACLToken); ok && willWork(t) && !isCurrent[t.SecretID] && t.CreateTime.Before(oldest) {

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/agent/server/fsm/oldformat"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
@@ -231,7 +232,10 @@ func TestClientsThatAnOlderLeaderHasLeftBehind(t *testing.T) {
 		`[{"Node":"web","Key":%[1]q,"Addr":"10.0.0.3","Until":"2999-01-01T00:00:00Z","HasLeft":true},`+
 			`{"Node":"expired","Key":%[1]q,"Addr":"","Until":"2020-01-01T00:00:00Z"}]`, agent.adoptionKey(t))})
 	a.lead()
-	expect.Eventually(t, "the list is gone", func() bool { return len(a.leader.Raft.FSM.State().LeftBehind()) == 0 })
+	expect.Eventually(t, "the list is gone", func() bool {
+		_, notes := a.leader.Raft.FSM.State().ConsulObjects(nil, state.KindMetadata)
+		return !slices.ContainsFunc(notes, func(note *state.ConsulObject) bool { return note.Key == oldformat.LeftBehindKey })
+	})
 	for node, isAdopted := range map[string]bool{"web": true, "expired": false} {
 		if _, err := a.adopt(a.leader, "127.0.0.2", node, false, agent, agent); (err == nil) != isAdopted {
 			t.Errorf("%s: %v", node, err)

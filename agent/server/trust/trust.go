@@ -32,6 +32,7 @@ import (
 
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
+	"lictor/agent/server/state"
 	"lictor/agent/server/trust/ca"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/evict"
@@ -62,6 +63,8 @@ type Config struct {
 	Access *access.ACLSystem
 	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
 	MayWriteNotes func() bool
+	// Migrate returns the current store without the objects of earlier builds, or nil when ctx has ended: see oldformat.Migration.
+	Migrate func(ctx context.Context) *state.Store
 	// AppliedIndex returns the index of the last log entry that this server has applied.
 	AppliedIndex func() uint64
 
@@ -92,6 +95,7 @@ type Parts struct {
 	Secure       *secure.Driver
 
 	consensus call.Consensus
+	migrate   func(context.Context) *state.Store
 }
 
 // New builds the parts, which add their methods to calls. It starts no goroutines.
@@ -99,7 +103,7 @@ func New(cfg Config, calls *call.Methods) *Parts {
 	if cfg.SeenStatement == nil {
 		cfg.SeenStatement = func() *roster.Statement { return nil }
 	}
-	p := &Parts{consensus: cfg.Consensus}
+	p := &Parts{consensus: cfg.Consensus, migrate: cfg.Migrate}
 	p.Certificates = certificates.New(certificates.Config{
 		Server: cfg.Server, LAN: cfg.LAN, RaftServers: cfg.raftServers, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes,
 		AppliedIndex: cfg.AppliedIndex, Settings: cfg.Settings.Settings,
@@ -154,7 +158,10 @@ func New(cfg Config, calls *call.Methods) *Parts {
 func (p *Parts) Lead(ctx context.Context) {
 	p.Keys.Reset()
 	p.Plan.Reset()
-	p.Secure.BeginTerm(ctx)
+	p.Secure.BeginTerm()
+	if p.migrate(ctx) == nil { // evictions and the plan need the invitations that it writes
+		return
+	}
 	var running sync.WaitGroup
 	for _, duty := range []func(context.Context){
 		p.Evictions.Lead,

@@ -4,4 +4,6 @@
 // Format 1 is the format of the log and the snapshots of commit 84fec28. This package decodes it into today's requests and objects, and
 // package fsm applies and restores those. Logs are not converted, because only Raft knows which entries are committed. The rules by which the
 // store applies such entries are in state/format1.go.
+//
+// Later builds have stored some objects in format 2 whose meaning has changed. Migration rewrites those.
 package oldformat

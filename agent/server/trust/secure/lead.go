@@ -30,12 +30,7 @@ const (
 )
 
 // BeginTerm forgets what this server has learned as an earlier leader. A new leader calls it before Lead.
-func (d *Driver) BeginTerm(ctx context.Context) {
-	d.term.begin()
-	for d.logFailure(ctx, d.inviteLeftBehind(ctx)) {
-		sleep.For(ctx, secureRetry)
-	}
-}
+func (d *Driver) BeginTerm() { d.term.begin() }
 
 // Lead is the leader's loop for the plan. It returns when ctx ends.
 //
