@@ -217,7 +217,7 @@ func (r *Restore) Put(obj any) error {
 	case *wire.SecurePlan:
 		return tableSecurePlan.restore(r, o)
 	case *wire.ACLToken:
-		if o.AccessorID == "" && o.Type != "" { // a legacy token of Consul (see acl_legacy.go)
+		if o.AccessorID == "" && o.Type != "" { // a legacy token of Consul (see provisionalPrefix)
 			o.AccessorID = provisionalAccessor(o.SecretID, o.CreateIndex)
 		}
 		o.ACLIdentities = withoutNil(o.ACLIdentities)
