@@ -125,31 +125,26 @@ func (s *streams) Close() error {
 
 // Dial implements raft.StreamLayer.
 func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	const pooled = true
-	return s.connect(addr, timeout, pooled)
-}
-
-// connect opens a connection. pooled says whether it may be kept for more messages.
-func (s *streams) connect(addr raft.ServerAddress, timeout time.Duration, pooled bool) (net.Conn, error) {
-	if string(addr) == string(s.self) {
-		near, far := net.Pipe()
-		s.handOver(far)
-		return s.outbound(near, pooled)
-	}
-	ctx, cancel := context.WithTimeout(s.runCtx, timeout)
-	defer cancel()
-	conn, err := s.dial(ctx, string(addr))
+	conn, err := s.connect(addr, timeout)
 	if err != nil {
 		return nil, err
 	}
-	return s.outbound(conn, pooled)
+	return s.outbound(conn, time.Now())
 }
 
-func (s *streams) outbound(conn net.Conn, pooled bool) (net.Conn, error) {
-	var dialedAt time.Time
-	if pooled {
-		dialedAt = time.Now()
+func (s *streams) connect(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	if string(addr) == string(s.self) {
+		near, far := net.Pipe()
+		s.handOver(far)
+		return near, nil
 	}
+	ctx, cancel := context.WithTimeout(s.runCtx, timeout)
+	defer cancel()
+	return s.dial(ctx, string(addr))
+}
+
+// outbound tracks a connection that this server has opened. dialedAt is zero unless the connection may be pooled for more messages.
+func (s *streams) outbound(conn net.Conn, dialedAt time.Time) (net.Conn, error) {
 	c := s.track(conn, dialedAt)
 	if c == nil {
 		return nil, net.ErrClosed

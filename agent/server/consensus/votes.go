@@ -34,8 +34,11 @@ type dialOnly struct {
 // Dial implements raft.StreamLayer. The connection is not marked as pooled, so closeDialedBefore leaves it open: the
 // response of one voter must not abort the request to another.
 func (d dialOnly) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	const pooled = false
-	return d.connect(addr, timeout, pooled)
+	conn, err := d.connect(addr, timeout)
+	if err != nil {
+		return nil, err
+	}
+	return d.outbound(conn, time.Time{})
 }
 
 // Accept implements net.Listener.

@@ -89,13 +89,18 @@ func checkPlainName(field, name string) error {
 	return nil
 }
 
-// checkNode validates the fields of a node. The address is required only if the request updates the node.
-func checkNode(id, node, address string, updatesNode bool) error {
-	switch {
-	case node == "":
-		return errNoNode
-	case address == "" && updatesNode:
+// checkNodeUpdate validates the fields of a node that a request writes.
+func checkNodeUpdate(id, node, address string) error {
+	if node != "" && address == "" {
 		return errNoAddress
+	}
+	return checkNode(id, node)
+}
+
+// checkNode validates the ID and the name of a node.
+func checkNode(id, node string) error {
+	if node == "" {
+		return errNoNode
 	}
 	if id != "" {
 		if err := uuidtext.Check(id); err != nil {
@@ -132,7 +137,11 @@ func checkHealthCheck(c *wire.HealthCheck, node string) error {
 }
 
 func checkRegister(req *wire.RegisterRequest) error {
-	if err := cmp.Or(checkNode(req.ID, req.Node, req.Address, !req.SkipNodeUpdate), refusePeering(req.PeerName)); err != nil {
+	nodeErr := checkNodeUpdate(req.ID, req.Node, req.Address)
+	if req.SkipNodeUpdate {
+		nodeErr = checkNode(req.ID, req.Node)
+	}
+	if err := cmp.Or(nodeErr, refusePeering(req.PeerName)); err != nil {
 		return err
 	}
 	if req.Service != nil {
@@ -317,7 +326,7 @@ func (e *API) addressOwners(
 	return idx, nil
 }
 
-// tagsOf returns the tags that an instance must have. Older agents send one tag at most, in
+// tagsOf returns the tags that an instance must have. Old agents of Consul send one tag at most, in
 // ServiceTag.
 func tagsOf(req *wire.ServiceSpecificRequest) []string {
 	switch {
@@ -331,8 +340,7 @@ func tagsOf(req *wire.ServiceSpecificRequest) []string {
 
 // allInstances returns all instances of all services on nodes that have the given metadata.
 func allInstances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint64, []*wire.ServiceNode) {
-	const useKind = false // all kinds of services
-	idx, instances := s.ServiceDump(ws, "", useKind)
+	idx, instances := s.ServiceDump(ws)
 	out := make([]*wire.ServiceNode, 0, len(instances))
 	for _, instance := range instances {
 		if instance.Node != nil && instance.Service != nil && wire.HasMeta(instance.Node.Meta, meta) {

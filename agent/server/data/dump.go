@@ -35,7 +35,13 @@ func (e *API) nodeDump(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRe
 func (e *API) serviceDump(
 	s *state.Store, ws state.WatchSet, req *wire.ServiceDumpRequest, reply *wire.IndexedCheckServiceNodes,
 ) (uint64, error) {
-	idx, nodes := s.ServiceDump(ws, req.ServiceKind, req.UseServiceKind)
+	dump := s.ServiceDump
+	if req.UseServiceKind {
+		dump = func(ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
+			return s.ServiceDumpOfKind(ws, req.ServiceKind)
+		}
+	}
+	idx, nodes := dump(ws)
 	reply.Nodes = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, nodes, nodeOfInstance))
 	return idx, nil
 }

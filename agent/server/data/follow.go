@@ -196,7 +196,11 @@ func (s *Subscriptions) follow(ctx, untilBehind context.Context, req *subscribe.
 		}
 		switch {
 		case lastSent == nil:
-			err = client.sendAll(visible, req.Index > 0) // a client that names an index has instances from an earlier stream
+			send := client.sendAll
+			if req.Index > 0 { // a client that names an index has instances from an earlier stream
+				send = client.replaceAll
+			}
+			err = send(visible)
 		case visible.index > lastSent.index:
 			err = client.sendUpdate(lastSent, visible)
 		}
@@ -225,11 +229,11 @@ func (client *subscriber) sendUpdate(old, current *revision) error {
 	// Clients of Consul (without canMove) get no such snapshot, because they might wake all their blocking queries for it.
 	bothEmpty := len(old.nodes) == 0 && len(current.nodes) == 0
 	if bothEmpty && client.canMove {
-		return client.sendAll(current, replaceInstances)
+		return client.replaceAll(current)
 	}
 	changes := current.changesSince(old)
 	if changes == nil { // the changes are too large for one message
-		return client.sendAll(current, replaceInstances)
+		return client.replaceAll(current)
 	}
 	return client.send(changes)
 }
@@ -292,16 +296,16 @@ const (
 	maxChangesBytes = subscribe.MaxMessage / 2
 )
 
-// replaceInstances is for the argument replace of sendAll.
-const replaceInstances = true
+// sendAll sends all instances as a snapshot to a client that has none.
+func (client *subscriber) sendAll(r *revision) error { return client.sendSnapshot(nil, r) }
 
-// sendAll sends all instances as a snapshot. replace means that the client already has
-// instances, which the snapshot replaces.
-func (client *subscriber) sendAll(r *revision, replace bool) error {
-	var b []byte
-	if replace {
-		b = subscribe.AppendEvent(b, &subscribe.Event{NewSnapshotToFollow: true})
-	}
+// replaceAll is like sendAll, for a client that must drop the instances that it has.
+func (client *subscriber) replaceAll(r *revision) error {
+	return client.sendSnapshot(subscribe.AppendEvent(nil, &subscribe.Event{NewSnapshotToFollow: true}), r)
+}
+
+// sendSnapshot sends the events in b, followed by all instances.
+func (client *subscriber) sendSnapshot(b []byte, r *revision) error {
 	for i := range r.nodes {
 		event := changedEvent(r.index, &r.nodes[i])
 		b = subscribe.AppendEvent(b, &event)

@@ -205,8 +205,7 @@ func (e *API) checkOp(op *wire.TxnOp) (*wire.TxnOp, error) {
 	case op.Node != nil && isSetVerb(op.Node.Verb):
 		completed := *op.Node
 		completed.Node.Datacenter = e.cfg.Datacenter
-		const updatesNode = true
-		return &wire.TxnOp{Node: &completed}, checkNode(completed.Node.ID, completed.Node.Node, completed.Node.Address, updatesNode)
+		return &wire.TxnOp{Node: &completed}, checkNodeUpdate(completed.Node.ID, completed.Node.Node, completed.Node.Address)
 	case op.Service != nil && isSetVerb(op.Service.Verb):
 		completed := *op.Service
 		completed.Service = *completedService(&completed.Service)

@@ -108,8 +108,11 @@ func TestFormat1SurvivesInFormat2(t *testing.T) {
 		saved, old, restarted := format1File(t, name+".snap"), newFSM(t), newFSM(t)
 		load(t, old, saved)
 		load(t, restarted, snapshot(t, old))
-		const withACL = true
-		for what, f := range map[string]*fsm.FSM{"a restart": restarted, "a restore": restoreInto(t, old, saved, withACL, 9000)} {
+		after := map[string]*fsm.FSM{"a restart": restarted}
+		for _, withACL := range []bool{false, true} {
+			after[fmt.Sprint("a restore with -acl=", withACL)] = restoreInto(t, old, saved, withACL, 9000)
+		}
+		for what, f := range after {
 			got := contents(f)
 			for object, want := range contents(old) {
 				if isUse := strings.HasPrefix(object, "uses of"); !isUse && got[object] != want { // see TestMergeOfTokenUses

@@ -71,7 +71,7 @@ func (p *pilot) NotifyState(s *autopilot.State) {
 }
 
 // pilotServer converts a member into autopilot's description of a server.
-func pilotServer(s members.Member, isLeader bool) *autopilot.Server {
+func pilotServer(s members.Member) *autopilot.Server {
 	version, _ := strconv.Atoi(s.RaftProtocol)
 	status := autopilot.NodeUnknown
 	switch s.Status {
@@ -84,7 +84,7 @@ func pilotServer(s members.Member, isLeader bool) *autopilot.Server {
 	}
 	return &autopilot.Server{
 		ID: raft.ServerID(s.ID), Name: s.Name, Address: raft.ServerAddress(s.RPCAddr.String()),
-		NodeStatus: status, Version: s.Release(), RaftVersion: version, IsLeader: isLeader, NodeType: autopilot.NodeVoter,
+		NodeStatus: status, Version: s.Release(), RaftVersion: version, NodeType: autopilot.NodeVoter,
 		Meta: map[string]string{},
 	}
 }
@@ -111,7 +111,9 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 				continue
 			}
 		}
-		servers[raft.ServerID(s.ID)] = pilotServer(s, s.ID == leaderID)
+		server := pilotServer(s)
+		server.IsLeader = s.ID == leaderID
+		servers[server.ID] = server
 	}
 	leadingSince := p.l.leadingSince.Load()
 	if leadingSince == nil {
@@ -144,8 +146,8 @@ func (p *pilot) isGivenUp(id raft.ServerID, knownServers map[raft.ServerID]*auto
 		return false
 	}
 	// If the catalog has no node with this ID, another machine has taken the server's name, or a leader has deleted the node after
-	// Times.Forget (see checkMissing). That counts only while the leader keeps the record of lost servers. It keeps none while older
-	// releases or Consul may have to read the log.
+	// Times.Forget (see checkMissing). That counts only while the leader keeps the record of lost servers. It keeps none while
+	// Consul may have to read the log.
 	if keepsRecord := p.l.cfg.FSM.MayWriteNotes(); keepsRecord && p.l.state().NodeByID(nil, string(id)) == nil {
 		return true
 	}

@@ -45,7 +45,7 @@ type intent uint8
 const (
 	intentGone    intent = iota // the server is leaving, or does not answer at its address in the Raft configuration
 	intentStays                 // the server answers that it stays
-	intentUnknown               // the server answers, but runs Consul or an older release, and cannot say
+	intentUnknown               // the server answers, but runs Consul, and cannot say
 )
 
 // askIntent asks the server with this id whether it wants to stay in the cluster.
@@ -143,8 +143,7 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	m.raftConfigMu.Lock()
 	defer m.raftConfigMu.Unlock()
 	previousServers := m.cfg.Raft.Servers()
-	const isLeader = false
-	if err := m.autopilot.AddServer(pilotServer(s, isLeader)); err != nil {
+	if err := m.autopilot.AddServer(pilotServer(s)); err != nil {
 		return err
 	}
 	m.recordUnnamed(ctx, s)

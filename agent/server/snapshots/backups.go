@@ -16,9 +16,8 @@ func (s *Snapshots) newBackups() *backup.Backups {
 		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir,
 		State: s.cfg.FSM.State, Log: s.cfg.Log.Named("backup"), ServerMembers: s.cfg.ServerMembers,
 		Save: func(ctx context.Context) (uint64, io.ReadCloser, error) {
-			const stale = false
 			s.awaitMeshData(ctx)
-			resp, saved, err := s.save(ctx, stale)
+			resp, saved, err := s.save(ctx, &wire.SnapshotRequest{})
 			if err != nil {
 				return 0, nil, err
 			}

@@ -417,13 +417,13 @@ func (s *Snapshots) handleLocally(ctx context.Context, req *wire.SnapshotRequest
 		return s.answerAboutBackups(ctx, req)
 	}
 	if req.Op == wire.SnapshotRestore {
-		resp, err := s.restore(ctx, upload, req.RestoreACL, nil)
+		resp, err := s.restore(ctx, upload, req, nil)
 		return resp, io.NopCloser(strings.NewReader("")), err
 	}
 	if !req.Local { // another server that asks may be the one for which this server waits
 		s.awaitMeshData(ctx)
 	}
-	return s.save(ctx, req.AllowStale)
+	return s.save(ctx, req)
 }
 
 // awaitMeshData waits up to Config.HoldTimeout until fsm.FSM.MaySnapshot permits a snapshot.
@@ -435,9 +435,9 @@ func (s *Snapshots) awaitMeshData(ctx context.Context) {
 	}
 }
 
-// save takes a snapshot and returns its archive. The archive is written while the caller reads it. Unless stale is true, a
+// save takes a snapshot and returns its archive. The archive is written while the caller reads it. Without req.AllowStale, a
 // quorum must first confirm that this server is the leader.
-func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotResponse, _ io.ReadCloser, err error) {
+func (s *Snapshots) save(ctx context.Context, req *wire.SnapshotRequest) (_ *wire.SnapshotResponse, _ io.ReadCloser, err error) {
 	if err := s.cfg.FSM.MaySnapshot(); err != nil { // Raft would log this as an error
 		return nil, nil, err
 	}
@@ -451,7 +451,7 @@ func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotRespo
 		}
 	}()
 	node := s.cfg.Raft
-	if !stale {
+	if !req.AllowStale {
 		if err := node.VerifyLeader(ctx); err != nil {
 			return nil, nil, err
 		}

@@ -181,7 +181,7 @@ func TestServiceFilters(t *testing.T) {
 	if _, names := s.Services(nil, map[string]string{"rack": "1"}); len(names) != 1 {
 		t.Errorf("%v", names)
 	}
-	if _, dump := s.ServiceDump(nil, "connect-proxy", true); len(dump) != 0 {
+	if _, dump := s.ServiceDumpOfKind(nil, "connect-proxy"); len(dump) != 0 {
 		t.Errorf("%v", dump)
 	}
 	_, o := s.Overview(nil)

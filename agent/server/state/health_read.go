@@ -117,13 +117,22 @@ func withChecks(tx *memdb.Txn, i *Instance) wire.CheckServiceNode {
 }
 
 // ServiceDump returns all instances of all services, each with its node and the checks of
-// both. If useKind is set, it returns only the instances of this kind.
-func (s *Store) ServiceDump(ws WatchSet, kind string, useKind bool) (uint64, []wire.CheckServiceNode) {
+// both.
+func (s *Store) ServiceDump(ws WatchSet) (uint64, []wire.CheckServiceNode) {
+	return s.dumpServices(ws, func(*wire.NodeService) bool { return true })
+}
+
+// ServiceDumpOfKind is like ServiceDump, for the instances of one kind. Ordinary services have the kind "".
+func (s *Store) ServiceDumpOfKind(ws WatchSet, kind string) (uint64, []wire.CheckServiceNode) {
+	return s.dumpServices(ws, func(svc *wire.NodeService) bool { return svc.Kind == kind })
+}
+
+func (s *Store) dumpServices(ws WatchSet, matches func(*wire.NodeService) bool) (uint64, []wire.CheckServiceNode) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, scopeNodes, scopeServices, scopeChecks)
 	out := []wire.CheckServiceNode{}
 	for i := range tableServices.list(tx, byName) {
-		if !useKind || i.Service.Kind == kind {
+		if matches(i.Service) {
 			out = append(out, withChecks(tx, i))
 		}
 	}

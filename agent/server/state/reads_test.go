@@ -63,7 +63,7 @@ var queries = map[string]func(*state.Store, state.WatchSet) (uint64, any){
 		return s.CheckServiceNodes(ws, "db", []string{"x"}, metaX)
 	}),
 	"service dump": q1(func(s *state.Store, ws state.WatchSet) (uint64, []wire.CheckServiceNode) {
-		return s.ServiceDump(ws, "", false)
+		return s.ServiceDump(ws)
 	}),
 	"node info a": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.NodeInfo) { return s.NodeInfo(ws, "a") }),
 	"node dump":   q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.NodeInfo) { return s.NodeDump(ws) }),

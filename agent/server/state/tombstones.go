@@ -97,25 +97,27 @@ func mergeTombstones(a, b *tombstone) *tombstone {
 
 // maxIndexWithPrefix returns the highest index of the keys that begin with prefix, or 0.
 func (t *tombstone) maxIndexWithPrefix(prefix string) uint64 {
-	const noneBefore, noneAfter = false, false // nothing is known about the keys yet
-	return t.searchPrefix(prefix, noneBefore, noneAfter)
+	return t.searchPrefix(prefix, knownBounds{})
 }
 
-// searchPrefix is the recursion of maxIndexWithPrefix. noneBefore means that no key of t sorts before the range of keys with the
-// prefix, and noneAfter that no key sorts after it. If both are true, the whole subtree has the prefix, and t.maxIndex is the
-// answer.
-func (t *tombstone) searchPrefix(prefix string, noneBefore, noneAfter bool) uint64 {
+// knownBounds says what is known about the keys of a subtree: that none sorts before the range of keys with a prefix, or none after it.
+type knownBounds struct{ noneBefore, noneAfter bool }
+
+// searchPrefix is the recursion of maxIndexWithPrefix.
+func (t *tombstone) searchPrefix(prefix string, known knownBounds) uint64 {
 	switch {
 	case t == nil:
 		return 0
-	case noneBefore && noneAfter:
+	case known.noneBefore && known.noneAfter: // the whole subtree has the prefix
 		return t.maxIndex
 	case strings.HasPrefix(t.Key, prefix):
-		return max(t.Index, t.left.searchPrefix(prefix, noneBefore, true), t.right.searchPrefix(prefix, true, noneAfter))
+		left, right := known, known
+		left.noneAfter, right.noneBefore = true, true
+		return max(t.Index, t.left.searchPrefix(prefix, left), t.right.searchPrefix(prefix, right))
 	case t.Key < prefix:
-		return t.right.searchPrefix(prefix, noneBefore, noneAfter)
+		return t.right.searchPrefix(prefix, known)
 	}
-	return t.left.searchPrefix(prefix, noneBefore, noneAfter)
+	return t.left.searchPrefix(prefix, known)
 }
 
 // each calls yield for all tombstones in the order of their keys. It stops and returns false when yield does.

@@ -17,7 +17,7 @@ func (s *Store) TxnRW(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire
 // commitOps runs the operations of a transaction, and commits w. If an operation fails, it aborts w.
 func (w *Write) commitOps(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*wire.TxnError) {
 	defer w.Abort()
-	results, errs := w.runOps(idx, ops, permitWrites)
+	results, errs := runOps(idx, ops, w.runOp)
 	if len(errs) == 0 {
 		w.Commit()
 	}
@@ -29,7 +29,7 @@ func (w *Write) commitOps(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*
 func (s *Store) TxnRO(ops []*wire.TxnOp) (uint64, []*wire.TxnResult, []*wire.TxnError) {
 	w := s.beginWith(s.read(nil))
 	idx := lastIndex(w.Txn, nil, scopeKVS, scopeTombstones, scopeNodes, scopeServices, scopeChecks)
-	results, errs := w.runOps(0, ops, refuseWrites)
+	results, errs := runOps(0, ops, w.runReadOp)
 	return idx, results, errs
 }
 
@@ -42,7 +42,7 @@ func (s *Store) TxnIfNoChange(ops []*wire.TxnOp) (results []*wire.TxnResult, err
 			return nil, nil, false
 		}
 	}
-	results, errs = w.runOps(0, ops, permitWrites) // the deletions find nothing to delete, so they need no index
+	results, errs = runOps(0, ops, w.runOp) // the deletions find nothing to delete, so they need no index
 	return results, errs, true
 }
 
@@ -101,22 +101,20 @@ var errTooManyResults = fmt.Errorf("the results of the transaction are more than
 
 var errReadOnly = errors.New("a transaction that only reads cannot write")
 
-// Values for the argument readOnly of runOps.
-const (
-	refuseWrites = true
-	permitWrites = false
-)
+// runReadOp is like runOp, and refuses an operation that writes.
+func (w *Write) runReadOp(idx uint64, op *wire.TxnOp) ([]*wire.TxnResult, error) {
+	if !OnlyReads(op) {
+		return nil, errReadOnly
+	}
+	return w.runOp(idx, op)
+}
 
 // runOps returns the results of the operations, or the errors of those that failed.
-func (w *Write) runOps(idx uint64, ops []*wire.TxnOp, readOnly bool) ([]*wire.TxnResult, []*wire.TxnError) {
+func runOps(idx uint64, ops []*wire.TxnOp, run func(uint64, *wire.TxnOp) ([]*wire.TxnResult, error)) ([]*wire.TxnResult, []*wire.TxnError) {
 	results := make([]*wire.TxnResult, 0, len(ops))
 	var errs []*wire.TxnError
 	for i, op := range ops {
-		if readOnly && !OnlyReads(op) {
-			errs = append(errs, &wire.TxnError{OpIndex: i, What: errReadOnly.Error()})
-			continue
-		}
-		opResults, err := w.runOp(idx, op)
+		opResults, err := run(idx, op)
 		if err != nil {
 			errs = append(errs, &wire.TxnError{OpIndex: i, What: err.Error()})
 			continue

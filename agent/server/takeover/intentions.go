@@ -14,7 +14,7 @@ import (
 )
 
 // This file has the read-only methods for the intentions that Consul has left. Since Consul 1.9, intentions are the sources in
-// config entries of the kind service-intentions. In earlier releases, each intention is an object of its own, which is called a
+// config entries of the kind service-intentions. Before that, each intention is an object of its own, which is called a
 // legacy intention.
 
 // intentionFieldOf maps the field names of a source to the field names of an intention.
@@ -24,23 +24,28 @@ var intentionFieldOf = map[string]string{
 	"Description": "Description", "Action": "Action", "Permissions": "Permissions", "Precedence": "Precedence",
 }
 
-// allIntentions is a value for the parameter onlyLegacy.
-const allIntentions = false
+// allIntentions returns all intentions, sorted by precedence: if several match a connection, the first one applies.
+func allIntentions(s *state.Store, ws state.WatchSet) (uint64, []*wire.Intention, error) {
+	var sources []wire.Fields
+	_, entries := publicEntries(s, ws, wire.ServiceIntentions)
+	for _, e := range entries {
+		sources = append(sources, sourcesOf(e)...)
+	}
+	return legacyIntentionsWith(s, ws, sources)
+}
 
-// intentions returns all intentions, or with onlyLegacy those that are objects of their own. The list is sorted by
-// precedence: if several intentions match a connection, the first one applies.
-func intentions(s *state.Store, ws state.WatchSet, onlyLegacy bool) (uint64, []*wire.Intention, error) {
+// legacyIntentions is like allIntentions, for those that are objects of their own.
+func legacyIntentions(s *state.Store, ws state.WatchSet) (uint64, []*wire.Intention, error) {
+	return legacyIntentionsWith(s, ws, nil)
+}
+
+func legacyIntentionsWith(s *state.Store, ws state.WatchSet, sources []wire.Fields) (uint64, []*wire.Intention, error) {
 	var all []wire.Fields
 	idx, legacy := s.ConsulObjects(ws, state.KindIntention)
 	for _, k := range legacy {
 		all = append(all, fieldsOf(k))
 	}
-	if !onlyLegacy {
-		_, entries := publicEntries(s, ws, wire.ServiceIntentions)
-		for _, e := range entries {
-			all = append(all, sourcesOf(e)...)
-		}
-	}
+	all = append(all, sources...)
 	out := make([]*wire.Intention, len(all))
 	for i, fields := range all {
 		out[i] = &wire.Intention{SourceNS: wire.DefaultNamespace, DestinationNS: wire.DefaultNamespace}
@@ -96,7 +101,11 @@ func listIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery,
 	if _, legacy := s.ConsulObjects(nil, state.KindIntention); len(legacy) == 0 && !req.Legacy {
 		reply.DataOrigin = "config"
 	}
-	idx, reply.Intentions, err = intentions(s, ws, req.Legacy)
+	list := allIntentions
+	if req.Legacy {
+		list = legacyIntentions
+	}
+	idx, reply.Intentions, err = list(s, ws)
 	return idx, err
 }
 
@@ -109,7 +118,7 @@ func getIntention(
 	if servicePair != nil && !seesIntention(a, servicePair.SourceName, servicePair.DestinationName) {
 		return 0, a.Deny(acl.Intention, servicePair.DestinationName, acl.Read)
 	}
-	idx, all, err := intentions(s, ws, allIntentions)
+	idx, all, err := allIntentions(s, ws)
 	i := slices.IndexFunc(all, func(i *wire.Intention) bool {
 		if servicePair != nil {
 			return i.SourceName == servicePair.SourceName && fromSameCluster(i, servicePair) && i.DestinationName == servicePair.DestinationName
@@ -159,7 +168,7 @@ func mayMatch(a *call.Asker, req *wire.IntentionQuery) error {
 }
 
 func matchIntentions(s *state.Store, ws state.WatchSet, req *wire.IntentionQuery, reply *wire.IntentionMatches) (uint64, error) {
-	idx, all, err := intentions(s, ws, allIntentions)
+	idx, all, err := allIntentions(s, ws)
 	reply.Matches = make([][]*wire.Intention, len(req.Match.Entries))
 	for n, service := range req.Match.Entries {
 		for _, i := range all {
@@ -192,7 +201,7 @@ func (e *Manager) checkIntention(_ context.Context, req *wire.IntentionQuery, re
 	if t := req.Check.SourceType; t != "" && t != "consul" {
 		return fmt.Errorf("unsupported SourceType: %.64q", t)
 	}
-	_, all, err := intentions(e.cfg.State(), nil, allIntentions)
+	_, all, err := allIntentions(e.cfg.State(), nil)
 	reply.Allowed = e.cfg.AllowsByDefault
 	first := slices.IndexFunc(all, func(i *wire.Intention) bool {
 		return fromSameCluster(i, req.Check) && matchesName(i.SourceName, req.Check.SourceName) &&

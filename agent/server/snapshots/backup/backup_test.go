@@ -113,7 +113,7 @@ func (c *cluster) backUp(ctx context.Context) state.Backups {
 func (c *cluster) latest() string {
 	list, err := c.list(c.t.Context(), c.s, &wire.SnapshotRequest{})
 	must(c.t, err)
-	name, _ := latest(list, c.machine.State().Backups(), c.machine.State().WasRestored())
+	name, _ := latest(list, ownHistory{c.machine.State().Backups(), c.machine.State().WasRestored()})
 	return name
 }
 
@@ -305,7 +305,7 @@ func TestLatest(t *testing.T) {
 		for name := range strings.FieldsSeq(test.backups) {
 			list.Backups = append(list.Backups, wire.Backup{Name: name, Cluster: name[:1], Index: uint64(name[1]), Time: at(int(name[2] - '0')), Restored: len(name) > 3})
 		}
-		if got, err := latest(list, state.Backups{Cluster: "c", Since: at(5)}, false); got != test.want || (err != nil) != (got == "") {
+		if got, err := latest(list, ownHistory{Backups: state.Backups{Cluster: "c", Since: at(5)}}); got != test.want || (err != nil) != (got == "") {
 			t.Errorf("%s: got %q and %v, want %q", test.why, got, err, test.want)
 		}
 	}

@@ -51,7 +51,7 @@ func (b *Backups) Answer(ctx context.Context, req *wire.SnapshotRequest) (io.Rea
 		}
 		note := b.cfg.State().Backups()
 		list.Cluster = note.Cluster
-		if list.Latest, err = latest(list, note, b.cfg.State().WasRestored()); err != nil {
+		if list.Latest, err = latest(list, ownHistory{note, b.cfg.State().WasRestored()}); err != nil {
 			list.NoLatest = err.Error()
 		}
 	}
@@ -183,11 +183,16 @@ func (b *Backups) addFromOtherServers(ctx context.Context, list *wire.BackupList
 	}
 }
 
+// ownHistory is what Raft says about the backups of the cluster that restores. It is empty if that cluster does not run yet.
+type ownHistory struct {
+	state.Backups
+	wasRestored bool // see state.Store.WasRestored
+}
+
 // latest returns the name of the backup that "snapshot restore latest" uses. It chooses a cluster, and returns that cluster's
 // backup with the highest Raft index. The chosen cluster is this cluster if it has a backup, and otherwise the cluster that made
 // the most recent backup. latest returns an error if the choice is ambiguous. list.Backups must be sorted, the newest first.
-// note is what the leader has recorded in Raft about this cluster's backups. For wasRestored, see state.Store.WasRestored.
-func latest(list *wire.BackupList, note state.Backups, wasRestored bool) (string, error) {
+func latest(list *wire.BackupList, note ownHistory) (string, error) {
 	hasBackup := func(match func(wire.Backup) bool) bool { return slices.ContainsFunc(list.Backups, match) }
 	if len(list.Missing) > 0 && !hasBackup(func(x wire.Backup) bool { return x.Name == note.Newest }) {
 		return "", errors.New("a server whose folder could not be read may have the newest backup")
@@ -201,7 +206,7 @@ func latest(list *wire.BackupList, note state.Backups, wasRestored bool) (string
 	}
 	ofCluster := slices.DeleteFunc(slices.Clone(list.Backups), func(x wire.Backup) bool { return x.Cluster != cluster })
 	first, last := slices.MinFunc(ofCluster, byIndex), slices.MaxFunc(ofCluster, byIndex)
-	if cluster == note.Cluster && wasRestored && !last.Restored {
+	if cluster == note.Cluster && note.wasRestored && !last.Restored {
 		return "", errors.New("this cluster has made no backup since it was restored from another one")
 	}
 	// Example of an ambiguous choice: cluster A is lost, and cluster B is started empty and is never restored. B has the newest

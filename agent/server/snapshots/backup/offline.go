@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 
-	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -23,8 +22,7 @@ func Open(ctx context.Context, s Settings, datacenter, name string) (_ wire.Back
 		if err != nil {
 			return wire.Backup{}, nil, err
 		}
-		const wasRestored = false
-		if name, err = latest(list, state.Backups{}, wasRestored); err != nil {
+		if name, err = latest(list, ownHistory{}); err != nil {
 			return wire.Backup{}, nil, fmt.Errorf("cannot tell which backup is the latest, because %w", err)
 		}
 	}
