@@ -186,6 +186,6 @@ func TestLegacyTokenStopsOnlyTheFirstStart(t *testing.T) {
 		t.Errorf("the first start: %v", err)
 	}
 	if err := errors.Join(storage.MarkUsedByLictor(dir), openDataWith(dir, false, withACLs)); err != nil {
-		t.Errorf("after an earlier release has run on the data: %v", err)
+		t.Errorf("after an earlier build has run on the data: %v", err)
 	}
 }

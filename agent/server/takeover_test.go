@@ -47,7 +47,7 @@ func TestIntentionsInTheLogOfTheOnlyServer(t *testing.T) {
 	}
 	node.Shutdown()
 
-	// A server that an earlier release has taken over on such data keeps its draft. That has what Consul has answered.
+	// A server that an earlier build has taken over on such data keeps its draft. That has what Consul has answered.
 	type entry struct {
 		Name    string
 		Sources []struct {

@@ -28,7 +28,7 @@ func (e *ACLSystem) ForClients() *wire.MemberACL {
 
 // AgentToken returns the secret of a token with the identity of a node, for an agent that has proved to be that node. It returns
 // "" if this datacenter cannot have such a token: without access control, in a secondary datacenter without token replication (which
-// cannot create local tokens), or while the leader runs Consul or an older release.
+// cannot create local tokens), or while the leader runs Consul.
 func (e *ACLSystem) AgentToken(ctx context.Context, node string) (string, error) {
 	if !e.Enabled() || e.lacksGlobalTokens() {
 		return "", nil

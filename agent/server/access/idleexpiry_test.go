@@ -170,7 +170,7 @@ func TestRestoredLoginsLoseTheirIdleExpiry(t *testing.T) {
 	})
 }
 
-// During an upgrade, servers of an older build ask the leader to extend each token in use whose method has no MaxTokenTTL.
+// A token keeps its expiration time when its method loses its MaxTokenTTL, unless its holder presents a credential again.
 func TestExpiryOutlastsTheRemovalOfMaxTokenTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, r, _, bearer := loginServer(t, func(m *wire.ACLAuthMethod) { m.MaxTokenTTL = 30 * day })

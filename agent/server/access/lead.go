@@ -112,7 +112,7 @@ func (e *ACLSystem) seedPolicies(ctx context.Context, s *state.Store) error {
 	for _, p := range builtinPolicies() {
 		_, old := s.ACLPolicy(nil, p.ID)
 		// While a rollback to Consul is possible, only a missing global-management policy is written. The releases of Consul have
-		// different rule texts, and old releases have no other built-in policy.
+		// different rule texts, and its old releases have no other built-in policy.
 		isMissingManagement := old == nil && p.ID == wire.ACLManagementPolicy
 		if s.MayRollBack() && !isMissingManagement {
 			continue

@@ -98,7 +98,7 @@ func TestPrimaryIsFoundedAnew(t *testing.T) {
 	}
 }
 
-// Consul and older releases have recorded no origin.
+// Consul and earlier builds have stored no origin.
 func TestReplicatedTokensShowTheirOrigin(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
 		network := &servertest.Network{}

@@ -56,12 +56,12 @@ func sender(message any) (id, addr string) {
 	}
 	switch m := message.(type) {
 	case *raft.AppendEntriesRequest:
-		//lint:ignore SA1019 the field of old releases
+		//lint:ignore SA1019 old releases of Consul use this field
 		return "", string(m.Leader)
 	case *raft.InstallSnapshotRequest:
 		return "", string(m.Leader)
 	case *raft.RequestVoteRequest:
-		//lint:ignore SA1019 the field of old releases
+		//lint:ignore SA1019 old releases of Consul use this field
 		return "", string(m.Candidate)
 	}
 	return "", ""

@@ -136,6 +136,6 @@ func (n *Node) sendExtraHeartbeats(term uint64, interval time.Duration, byFollow
 
 // heartbeat returns a heartbeat of this server. Old releases of Consul read the sender from the field Leader.
 func (n *Node) heartbeat(term uint64) *raft.AppendEntriesRequest {
-	//lint:ignore SA1019 the field of old releases
+	//lint:ignore SA1019 old releases of Consul use this field
 	return &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: term, Leader: []byte(n.cfg.Address)}
 }

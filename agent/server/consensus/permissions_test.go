@@ -66,7 +66,7 @@ func TestOthersCannotReadTheFilesOfRaft(t *testing.T) {
 		nw.stop(s)
 		private(t, dir)
 
-		// Consul and earlier releases let everybody read the files.
+		// The files that Consul and earlier builds have stored can be read by everybody.
 		for _, name := range names {
 			path, mode := filepath.Join(dir, name), fs.FileMode(0o644)
 			info, err := os.Stat(path)

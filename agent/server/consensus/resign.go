@@ -84,7 +84,7 @@ func (n *Node) commitObstacle(term uint64) error {
 }
 
 // othersCanElectWithin reports whether the other voters are a quorum whose disks are fast enough for an election in this time. Servers of
-// Consul and of older releases cannot be asked. They count if they answer heartbeats, and another server shows that not all disks stall.
+// Consul cannot be asked. They count if they answer heartbeats, and another server shows that not all disks stall.
 func (n *Node) othersCanElectWithin(ctx context.Context, limit time.Duration) bool {
 	voters, neededBesideSelf := n.otherVoters()
 	quorum := neededBesideSelf + 1

@@ -91,7 +91,7 @@ func TestTheLogTakesSpaceForItsEntriesAndOneFile(t *testing.T) {
 		}
 		return append(want, "never committed")
 	}
-	// inflate leaves the files as Consul and earlier releases do.
+	// inflate leaves the files as Consul and earlier builds have stored them.
 	inflate := func(s *addressee) {
 		s.nw.stop(s.server)
 		for _, file := range walFiles(s.t, s.dir) {

@@ -13,7 +13,7 @@ import (
 
 // This file applies the size limits of nodes and services to all catalog writes.
 //
-// Consul servers and earlier releases may have stored larger names and metadata. Their owners register them again and
+// Consul servers and earlier builds may have stored larger names and metadata. Their owners register them again and
 // again, for example with each new status of a check. So a limit applies only to the values that a request changes. The
 // caller's rights must be checked first, because the result reveals something about the stored data.
 

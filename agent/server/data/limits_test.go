@@ -19,7 +19,7 @@ func pairs(prefix string, n int) map[string]string {
 	return meta
 }
 
-// What a server of Consul or of an earlier release has stored above a limit can be registered again, but cannot change.
+// What Consul or an earlier build has stored above a limit can be registered again, but cannot change.
 func TestLimitsSpareWhatIsStored(t *testing.T) {
 	e, r := servertest.Alone(t)
 	name := strings.Repeat("n", 200)

@@ -40,7 +40,7 @@ var (
 	errNoSessionID   = errors.New("Must provide ID")
 )
 
-// sessionID returns the id of the requested session. Older agents send it in another field.
+// sessionID returns the id of the requested session. Old agents of Consul send it in another field.
 func sessionID(req *wire.SessionSpecificRequest) string { return cmp.Or(req.SessionID, req.Session) }
 
 func requireSessionID(req *wire.SessionSpecificRequest) error {

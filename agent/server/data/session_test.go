@@ -62,7 +62,7 @@ func TestSessionApply(t *testing.T) {
 	if id == "" || id == "mine" {
 		t.Errorf("id %q, want one that the server made", id)
 	}
-	got := servertest.AnswerTo[wire.IndexedSessions](t, e, "Session.Get", &wire.SessionSpecificRequest{Session: id}) // the field of older agents
+	got := servertest.AnswerTo[wire.IndexedSessions](t, e, "Session.Get", &wire.SessionSpecificRequest{Session: id}) // the field of old Consul agents
 	if len(got.Sessions) != 1 {
 		t.Fatalf("got %+v", got)
 	}

@@ -105,7 +105,7 @@ func TestEmptyIsNotNil(t *testing.T) {
 	}
 }
 
-// Older releases of Lictor have seen no change in these writes, and have then acknowledged a cas with the first index.
+// A server that saw no change in these writes would acknowledge a cas with the first index.
 func TestChecksInTheLogOfAnOlderRelease(t *testing.T) {
 	t.Parallel()
 	for _, c := range append(nilableFields(reflect.TypeFor[wire.HealthCheck]()), nilOrEmpty{"ServiceName", nil, fields{"ServiceName": "web"}}) {

@@ -102,7 +102,7 @@ func (m *merging) evictedWithTokens(restored []any) (nodes []string) {
 		}
 	}
 	for _, e := range m.evictions {
-		hasNoCutoff := e.ACLCutoff.Time.IsZero() // the eviction of a server is not finished, or an older release has recorded it
+		hasNoCutoff := e.ACLCutoff.Time.IsZero() // the eviction of a server is not finished, or an earlier build has stored it
 		if oldest.Before(now) && (hasNoCutoff || oldest.Before(e.ACLCutoff.Time)) {
 			nodes = append(nodes, e.Node)
 		}

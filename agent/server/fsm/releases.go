@@ -33,7 +33,7 @@ func forRelease(store *state.Store, body any, needsAllFields bool) (any, error) 
 }
 
 // inheritsName reports whether body writes a token whose name does not come from the caller, but from its auth method or from the stored
-// token. Commit a1d8a85a has accepted both during a takeover.
+// token. Earlier builds have stored such names during a takeover.
 func inheritsName(store *state.Store, body any) bool {
 	m, ok := body.(*state.ACLTokenSetRequest)
 	if !ok || len(m.Tokens) != 1 {

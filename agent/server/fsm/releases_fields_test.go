@@ -20,7 +20,7 @@ import (
 )
 
 // storedFields has each field of each stored struct. A field that Consul 1.7 lacks is followed by the release that has introduced it, and
-// by "?" if the HTTP API of an older release skips it without an error. A field with "-" does not get into the log during a takeover, or
+// by "?" if the HTTP API of an older Consul skips it without an error. A field with "-" does not get into the log during a takeover, or
 // does not come from the caller.
 var storedFields = map[string]string{
 	"RegisterRequest": `Datacenter ID Node Address TaggedAddresses NodeMeta Service Check Checks Locality:1.16 SkipNodeUpdate PeerName:-
@@ -253,7 +253,7 @@ func TestAServiceKeepsItsDefaultPortWithAnOlderRelease(t *testing.T) {
 	}
 }
 
-// An earlier release has let tokens get names during a takeover. Logins and updates must keep working.
+// Earlier builds have stored tokens with names during a takeover. Logins and updates must keep working.
 func TestInheritedTokenNamesAreLeftOut(t *testing.T) {
 	t.Parallel()
 	f := ofRelease(t, "1.21.4")

@@ -245,7 +245,7 @@ func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.Node
 	if !server.IsLictor() && svc.Meta != nil {
 		svc.Meta["version"] = server.Release()
 	} else if release := version.Release(svc.Meta["version"]); release != "" {
-		svc.Meta["version"] = release // older releases of Lictor have kept suffixes such as "dev"
+		svc.Meta["version"] = release // earlier builds have stored suffixes such as "dev"
 	}
 	return svc
 }

@@ -17,7 +17,7 @@ import (
 	"lictor/test/harness/expect"
 )
 
-// A server of Consul or of an older release announces no cluster, and takes the entries of any leader. It still lists the address of a
+// A server of Consul announces no cluster, and takes the entries of any leader. It still lists the address of a
 // server that was set up again and has founded a second cluster. That cluster must not add it, and overwrite its log.
 func TestAddressesAloneDoNotMakeAServerOurs(t *testing.T) {
 	t.Parallel()

@@ -85,7 +85,7 @@ func TestEvictedServerStaysOut(t *testing.T) {
 	})
 }
 
-// Servers of Consul and of older releases do not announce their cluster.
+// Servers of Consul do not announce their cluster.
 func TestUnnamedSecondClusterIsReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -53,7 +53,7 @@ func (l *Leader) updateLost(ctx context.Context, edit func(serverView, *state.Lo
 // again, were given up or were replaced, and writes the record if it has changed. If a server is removed from the record, and
 // neither Raft nor gossip has it, its node is also removed from the catalog.
 func (l *Leader) updateLostLocked(ctx context.Context, edit func(serverView, *state.Lost)) error {
-	// The record must not be written while Lictor's first release or Consul may have to read the log.
+	// The record must not be written while Consul may have to read the log.
 	if !l.cfg.FSM.MayWriteNotes() {
 		return nil
 	}

@@ -362,7 +362,7 @@ func TestAServerLooksForItsPeers(t *testing.T) {
 			"that one has left": {answer: tells(wire.ServerGossip{Port: 9301, Cluster: ours, Withdrawn: true})},
 			"another cluster":   {answer: tells(wire.ServerGossip{Port: 9301, Cluster: wire.NewClusterID()})},
 			"another server":    {answer: func(s *wire.NodeStatus) error { s.ID = "x"; return nil }},
-			"an older release":  {answer: func(s *wire.NodeStatus) error { s.Node = "node-b"; return nil }, port: ownGossipPort},
+			"no gossip port":    {answer: func(s *wire.NodeStatus) error { s.Node = "node-b"; return nil }, port: ownGossipPort},
 			"Consul":            {answer: func(*wire.NodeStatus) error { return rpc.RemoteError(wire.ErrNoMethod + " X") }, port: ownGossipPort},
 			"evicted":           {answer: func(*wire.NodeStatus) error { return rpc.RemoteError(wire.ErrPermissionDenied) }},
 			"off":               {answer: func(*wire.NodeStatus) error { return errors.New("no route to host") }},

@@ -99,7 +99,7 @@ func (r *reconnector) locate(ctx context.Context, peer raft.Server) (serf.Member
 	if err != nil {
 		return serf.Member{}, false
 	}
-	// Servers of Consul and of older releases do not report their gossip port. Most clusters use the same port everywhere.
+	// Servers of Consul do not report their gossip port. Most clusters use the same port everywhere.
 	m := serf.Member{Addr: rpcAddr.Addr().AsSlice(), Port: r.cfg.Contacts.LocalMember().Port}
 	status, err := r.askStatus(ctx, string(peer.Address))
 	if errors.Is(err, wire.ErrNoMethod) {
@@ -113,7 +113,7 @@ func (r *reconnector) locate(ctx context.Context, peer raft.Server) (serf.Member
 	}
 	m.Name = status.Node
 	reported := status.Gossip
-	if reported == nil { // a server of an older release
+	if reported == nil { // it names no port
 		return m, true
 	}
 	m.Port = reported.Port

@@ -74,7 +74,7 @@ func TestNoRemovalLosesTheQuorum(t *testing.T) {
 		},
 		"leave of a follower": func(r *removalCluster) error { return r.c.Duties.MayLeave(r.t.Context()) },
 		"leave of the leader": func(r *removalCluster) error { return r.a.Duties.MayLeave(r.t.Context()) },
-		"force-leave, or leave of an older release": func(r *removalCluster) error {
+		"force-leave, or leave of a Consul server": func(r *removalCluster) error {
 			return r.gossipAboutC(func(m serf.Member) { m.Status = serf.StatusLeft; r.LAN.Set(m, serf.EventMemberLeave) })
 		},
 		"force-leave -prune": func(r *removalCluster) error { return r.gossipAboutC(r.LAN.Reap) },

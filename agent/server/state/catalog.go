@@ -13,7 +13,7 @@ import (
 
 // This file writes the catalog: nodes, services and checks. Each write touches the scopes of the blocking queries whose answers it
 // may change (write.go lists the scopes). The methods of the type format2 are the normal rules, which are Consul's. They are
-// called through w.rules, because log entries of Lictor's old format follow the rules in format1.go instead.
+// called through w.rules, because log entries of format 1 follow the rules in format1.go instead.
 
 // EnsureRegistration registers a node, and optionally a service and checks on it. Both the name and the ID identify a
 // node. If the ID is known under another name, the node is renamed, and everything that was registered under the old
@@ -270,8 +270,8 @@ func (w *Write) hasChecks(service string) bool {
 // critical, the sessions that depend on it end. The service of c must exist. The store
 // takes ownership of c.
 //
-// Consul keeps ServiceName and ServiceTags of a check without a service, and tells empty lists in the definition from none. Older
-// releases of Lictor do neither. The difference shows in ModifyIndex, and so decides whether a later cas succeeds. Consul's rule applies
+// Consul keeps ServiceName and ServiceTags of a check without a service, and tells empty lists in the definition from none. Entries
+// that earlier builds have stored do neither. The difference shows in ModifyIndex, and so decides whether a later cas succeeds. Consul's rule applies
 // if the log entry asks for it with exact, and as long as Consul may apply the same log.
 func (w format2) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck, exact bool) *wire.HealthCheck {
 	same := identicalCheck

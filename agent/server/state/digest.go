@@ -14,7 +14,7 @@ import (
 // This file computes the hashes with which servers check that they have the same state. Two correct servers can differ in details,
 // such as the indexes that a restore has assigned. Those details are removed before an object is hashed.
 //
-// Development builds of one version compare their hashes too, so the hash of an ordinary object must not change between them.
+// During an upgrade, a server compares its hashes with those of 1505795a, so neither a hash nor the exceptions below may change.
 
 // Digests returns a SHA-256 hash of each table, by table name. Servers of the same release that have applied the same
 // log have the same digests, whichever snapshots they have restored. Digests reads the whole state, and fails only if
@@ -55,7 +55,7 @@ func (s *Snapshot) replicatedPart(obj any) any {
 		c.Node = fold(c.Node)
 		return &c
 	case *wire.Session:
-		// A snapshot of Consul spells the node as the request did. Servers of older releases move Checks into NodeChecks.
+		// A snapshot of Consul spells the node as the request did. SessionCreate may move Checks into NodeChecks.
 		sess := *o
 		sess.NodeChecks, sess.Checks = withOldChecks(o), nil
 		if node := tableNodes.get(s.tx, byID, fold(o.Node)); node != nil {
@@ -64,7 +64,7 @@ func (s *Snapshot) replicatedPart(obj any) any {
 		return &sess
 	case *wire.PreparedQuery:
 		// Snapshot.objects has replaced the accessor ID of the query's token by the secret, if the token exists. If the token was
-		// deleted, one server may have only the secret, and another only the accessor ID, from a snapshot of an older release. So
+		// deleted, one server may have only the secret, and another only the accessor ID, from an earlier build's snapshot. So
 		// the accessor ID is never hashed, and the secret only while its token exists.
 		q := *o
 		q.TokenAccessor = ""
@@ -95,11 +95,11 @@ func (s *Snapshot) replicatedPart(obj any) any {
 		return withoutIndexes(*o)
 	case *wire.Revocation:
 		r := withoutIndexes(*o)
-		r.Known, r.Keys = false, nil // servers of older releases do not keep these fields
+		r.Known, r.Keys = false, nil // earlier builds have not stored these fields
 		return r
 	case *wire.SecurePlan:
 		p := withoutIndexes(*o)
-		p.Keys.Local = false // servers of older releases do not keep this field
+		p.Keys.Local = false // earlier builds have not stored this field
 		return p
 	case *wire.Area:
 		return withoutIndexes(*o)
@@ -117,7 +117,7 @@ func withoutIndexes[T any](obj T) *T {
 // The functions below leave out two things in which the catalogs of correct servers can differ after a takeover:
 //
 //   - The Raft indexes. Consul before 1.10 gives nodes, services and checks new indexes when it restores a snapshot.
-//   - Fields that old releases do not know and drop, and that the comparisons in equal.go ignore. A registration that differs only in
+//   - Fields that old releases of Consul do not know and drop, and that the comparisons in equal.go ignore. A registration that differs only in
 //     such a field counts as unchanged, so it does not bring the field back.
 
 func replicatedNode(n wire.Node) *wire.Node {
@@ -136,7 +136,7 @@ func replicatedService(svc wire.NodeService) *wire.NodeService {
 
 func replicatedCheck(c wire.HealthCheck) *wire.HealthCheck {
 	c.Type, c.Interval, c.Timeout, c.ExposedPort, c.Since = "", "", "", 0, ""
-	c.Node, c.ServiceName, c.ServiceTags = fold(c.Node), "", nil // copies from the node and the service, which older releases may drop
+	c.Node, c.ServiceName, c.ServiceTags = fold(c.Node), "", nil // copies from the node and the service, which earlier builds have not always stored
 	return withoutIndexes(c)
 }
 

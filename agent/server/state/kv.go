@@ -40,7 +40,7 @@ func (w *Write) KVS(idx uint64, op wire.KVOp, e *wire.DirEntry) (bool, error) {
 	return succeeded, err
 }
 
-// changeKey implements KVS by Consul's rules (format1.go has those of Lictor's first release). It also returns the entry that is in the
+// changeKey implements KVS by Consul's rules (format1.go has those of format 1). It also returns the entry that is in the
 // store after an operation that writes one.
 func (w format2) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written *wire.DirEntry, succeeded bool, err error) {
 	cur := w.entry(e.Key)

@@ -224,7 +224,7 @@ func (s *Snapshot) Metadata() ([]*Metadata, error) {
 			if err != nil {
 				return nil, err
 			}
-			// A group gets the indexes of its first object. They are at least 1, because the format of Lictor's first release
+			// A group gets the indexes of its first object. They are at least 1, because format 1
 			// has stored some objects without any.
 			indexes := groups[id][0].(indexed).Indexes()
 			out = append(out, &Metadata{max(indexes.CreateIndex, 1), max(indexes.ModifyIndex, 1), LictorPrefix + name + "/" + id, string(text)})

@@ -12,8 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file stores the roster, the trust statements and the evictions. All of them are notes (see notes.go), so servers of older
-// releases keep them, and have the same state.
+// This file stores the roster, the trust statements and the evictions. All of them are notes (see notes.go).
 
 // RosterPrefix begins the keys of all notes in this file.
 const RosterPrefix = LictorPrefix + "roster/"

@@ -39,7 +39,8 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 		return ErrMissingNode
 	}
 	n.Node = node.Node
-	// Older releases of Lictor look only at NodeChecks. Consul's rule applies as long as Consul may apply the same log.
+	// Stored entries must keep their effect, which is to move Checks into NodeChecks.
+	// Consul's rule applies as long as Consul may apply the same log.
 	if len(n.Checks) > 0 && !mayRollBack(w.Txn) {
 		n.NodeChecks = withOldChecks(&n)
 	}

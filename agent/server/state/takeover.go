@@ -114,7 +114,7 @@ func IgnoresLegacyRules(release string) bool {
 	return release != "" && version.Compare(release, "1.11") >= 0
 }
 
-// releaseOf returns the version with which a server is registered. Very old servers have none, which sorts first.
+// releaseOf returns the version with which a server is registered. Very old Consul servers have none, which sorts first.
 func releaseOf(server *wire.NodeService) string { return server.Meta["version"] }
 
 // ManagementToken is the key of the system metadata that has the secret that Consul's servers use among themselves.

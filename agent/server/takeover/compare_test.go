@@ -160,7 +160,7 @@ func TestWhichDifferencesLast(t *testing.T) {
 	}
 }
 
-// Servers of older releases drop the name and the tags of a service from the check of a node, and so see no change in them.
+// Earlier builds have stored the check of a node without the name and the tags of a service.
 func TestOnlyTheContentOfTheCatalogIsCompared(t *testing.T) {
 	t.Parallel()
 	_, nodes := servertest.StartCluster(t, "a", "b")

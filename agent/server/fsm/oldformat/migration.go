@@ -37,7 +37,7 @@ func (m *Migration) Migrate(ctx context.Context) *state.Store {
 			return s
 		}
 		if err != nil && ctx.Err() == nil {
-			m.Log.Warn("could not update the data of an earlier release; will try again", "error", err)
+			m.Log.Warn("could not update the data that an earlier build has stored; will try again", "error", err)
 			sleep.For(ctx, retryPause)
 		}
 	}
