@@ -13,6 +13,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/internal/codec"
+	"lictor/rpc/internal/socket"
 	"lictor/rpc/wire"
 )
 
@@ -141,7 +142,7 @@ func (p *Pool) Send(ctx context.Context, t Target, req Request) (err error) {
 	}
 	waiter.sent.Store(true)
 	cs.SetDeadline(deadline)
-	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(rpc.PastDeadline) })
+	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(socket.PastDeadline) })
 	cs.seq++
 	afterReply := func() {}
 	err = exchange(cs.w, cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.Reply, func(size int64) error {
@@ -289,9 +290,9 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 		return rpc.MarkLost(wrapErr(ErrSilentServer))
 	case ctx.Err() != nil:
 		return wrapErr(ctx.Err())
-	case rpc.DeadlinePassed(ctx):
+	case socket.DeadlinePassed(ctx):
 		return wrapErr(context.DeadlineExceeded)
-	case rpc.IsTimeout(err) || errors.Is(err, yamux.ErrTimeout):
+	case socket.IsTimeout(err) || errors.Is(err, yamux.ErrTimeout):
 		return rpc.MarkLost(wrapErr(fmt.Errorf("no answer in time: %w", err)))
 	}
 	// The remaining errors mean that the stream or the whole connection has ended.

@@ -10,6 +10,9 @@ import (
 
 	"lictor/internal/text/clip"
 	"lictor/rpc"
+	"lictor/rpc/internal/mux"
+	"lictor/rpc/internal/socket"
+	"lictor/rpc/internal/traffic"
 	"lictor/tlsutil"
 )
 
@@ -23,7 +26,7 @@ type watchedConn struct {
 	readErr  atomic.Pointer[error]
 	answered atomic.Bool    // an answer has arrived, so both ends accept each other
 	onAnswer func()         // called for the first answer; may be nil
-	frames   rpc.FrameWatch // looks for the GoAway frame of yamux
+	frames   mux.FrameWatch // looks for the GoAway frame of yamux
 	onGoAway func()         // called when the server accepts no more streams; may be nil
 	// monitor is nil if the connection carries no session, or the dial has not ended.
 	monitor atomic.Pointer[livenessMonitor]
@@ -130,9 +133,9 @@ func advise(conf *tlsutil.Configurator, t Target, d tlsutil.Diagnosis) tlsutil.D
 
 // explainDialError returns the error for the caller of a failed dial. It logs the failure, unless no TCP connection could be opened.
 func (p *Pool) explainDialError(t Target, err error) error {
-	if rpc.IsDialError(err) {
+	if socket.IsDialError(err) {
 		// The server accepts no TCP connection. Mark its earlier TLS refusals as over, so that they are not shown as the reason.
-		p.counters.ResolveFault(parseIP(t.Addr), rpc.AllFaults)
+		p.counters.ResolveFault(parseIP(t.Addr), traffic.AllFaults)
 		return rpc.MarkUnreached(fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err))
 	}
 	d := advise(p.cfg.TLS, t, p.cfg.TLS.Diagnose(err, tlsutil.Outgoing))
@@ -176,13 +179,13 @@ func (p *Pool) logLost(t Target, reason error) {
 
 // count adds a connection to the traffic counters, where it counts as open until it closes. The first answer on the connection proves
 // that the server accepts this agent, and marks the last recorded failure with that server as over, if scope covers it (see Trouble).
-func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope rpc.FaultScope) {
-	ip, k := parseIP(t.Addr), rpc.Plaintext
+func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope traffic.FaultScope) {
+	ip, k := parseIP(t.Addr), traffic.Plaintext
 	if overTLS {
-		k = rpc.Verified // the pool verifies every server that it calls over TLS
+		k = traffic.Verified // the pool verifies every server that it calls over TLS
 	}
 	p.counters.CountOpened(ip, k)
-	c.whenClosed(func() { p.counters.Move(k, rpc.None) })
+	c.whenClosed(func() { p.counters.Move(k, traffic.None) })
 	c.onAnswer = func() { p.counters.ResolveFault(ip, scope) }
 }
 

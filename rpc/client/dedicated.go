@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/socket"
+	"lictor/rpc/internal/traffic"
 	"lictor/tlsutil"
 )
 
@@ -111,7 +113,7 @@ func (p *Pool) dialWithoutWatchdog(ctx context.Context, use dedication, conf *tl
 	if tlsConn != nil {
 		d.tlsState = new(tlsConn.ConnectionState())
 	}
-	p.count(&d.watchedConn, t, tlsConn != nil, rpc.AllFaults)
+	p.count(&d.watchedConn, t, tlsConn != nil, traffic.AllFaults)
 	p.dedicated.Store(d, nil)
 	d.recheck() // the settings may have changed during the dial
 	return d, nil
@@ -182,14 +184,14 @@ func (c *dialledConn) Read(b []byte) (int, error) {
 	if c.answered.Load() {
 		return n, err
 	}
-	closedByServer := rpc.HungUp(err) || rpc.IsAlert(err)
+	closedByServer := socket.HungUp(err) || socket.IsAlert(err)
 	if !closedByServer {
 		return n, err
 	}
 	e := c.explainEnd(err)
 	e.Diagnosis = advise(c.p.cfg.TLS, c.target, e.Diagnosis)
 	c.logRefusalOnce.Do(func() { c.p.logLost(c.target, e) })
-	if rpc.IsAlert(err) { // the server has refused the connection, and has read no request
+	if socket.IsAlert(err) { // the server has refused the connection, and has read no request
 		return n, e
 	}
 	return n, rpc.MarkLost(e)
@@ -204,7 +206,7 @@ func (c *dialledConn) explainEnd(err error) *endError {
 		}
 		return &endError{d, err}
 	}
-	if rpc.IsAlert(err) {
+	if socket.IsAlert(err) {
 		return &endError{c.p.cfg.TLS.Diagnose(err, tlsutil.Outgoing), err}
 	}
 	d := tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}

@@ -12,6 +12,8 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/mux"
+	"lictor/rpc/internal/socket"
 	"lictor/tlsutil"
 )
 
@@ -26,7 +28,7 @@ type Dialer interface {
 type tcpDialer struct{ source netip.Addr }
 
 func (d tcpDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return rpc.DialTCP(ctx, addr, d.source)
+	return socket.DialTCP(ctx, addr, d.source)
 }
 
 // outgoingTLS returns the TLS settings for a connection to t, or nil for plaintext.
@@ -48,16 +50,16 @@ func (p *Pool) dial(ctx context.Context, t Target, protocol byte, conf *tls.Conf
 		return nil, nil, err
 	}
 	if conf == nil {
-		return rpc.WithPrefix(raw, protocol), nil, nil
+		return socket.WithPrefix(raw, protocol), nil, nil
 	}
-	conn := tls.Client(rpc.WithPrefix(raw, rpc.ByteTLS), conf)
-	if err := rpc.ClientHandshake(ctx, conn, dialStart); err != nil {
+	conn := tls.Client(socket.WithPrefix(raw, rpc.ByteTLS), conf)
+	if err := socket.ClientHandshake(ctx, conn, dialStart); err != nil {
 		raw.Close()
 		return nil, nil, fmt.Errorf("TLS handshake: %w", err)
 	}
 	cs := conn.ConnectionState()
 	p.cfg.TLS.RecordPeer(parseIP(t.Addr), &cs)
-	return rpc.WithPrefix(conn, protocol), conn, nil
+	return socket.WithPrefix(conn, protocol), conn, nil
 }
 
 // connect dials t and starts a session.
@@ -135,7 +137,7 @@ func (p *Pool) start(ctx context.Context, t Target, conf *tls.Config) (*session,
 		dialled: dialled, opened: p.cfg.TLS.Now(), lastUsed: time.Now(),
 	}
 	s.conn.onGoAway = func() { s.drain(p.cfg.DrainGrace) }
-	s.mux, err = rpc.NewSession(p.base, s.conn, rpc.Config(p.log, 10*time.Second), yamux.Client, s.suspect)
+	s.mux, err = mux.NewSession(p.base, s.conn, mux.Config(p.log, 10*time.Second), yamux.Client, s.suspect)
 	if err != nil {
 		conn.Close()
 		return nil, err

@@ -12,9 +12,9 @@ import (
 
 	"github.com/hashicorp/yamux"
 
-	"lictor/rpc"
 	"lictor/rpc/internal/codec"
 	"lictor/rpc/internal/codec/codectest"
+	"lictor/rpc/internal/mux"
 	"lictor/rpc/wire"
 )
 
@@ -54,7 +54,7 @@ func over(t testing.TB, p *Pool, conn net.Conn) (*session, Target) {
 	target := Target{Addr: "127.0.0.1:1", Datacenter: "dc1", Name: "server"}
 	s := &session{target: target, conn: &watchedConn{Conn: conn}, lastUsed: time.Now()}
 	var err error
-	if s.mux, err = rpc.NewSession(p.base, s.conn, rpc.Config(p.log, time.Second), yamux.Client, nil); err != nil {
+	if s.mux, err = mux.NewSession(p.base, s.conn, mux.Config(p.log, time.Second), yamux.Client, nil); err != nil {
 		t.Fatal(err)
 	}
 	ready := make(chan struct{})
@@ -102,7 +102,7 @@ func FuzzAnswer(f *testing.F) {
 	f.Cleanup(func() { p.Close() })
 	var answer atomic.Pointer[[]byte]
 	serve := func(conn net.Conn) {
-		server, err := yamux.Server(conn, rpc.Config(p.log, time.Second))
+		server, err := yamux.Server(conn, mux.Config(p.log, time.Second))
 		if err != nil {
 			return
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/socket"
 	"lictor/tlsutil"
 )
 
@@ -27,14 +28,14 @@ func CallJoining(ctx context.Context, source netip.Addr, addr string, conf *tls.
 	defer cancel()
 	dialStart := time.Now()
 	dialCtx, stop := context.WithTimeout(ctx, joiningDialTimeout)
-	raw, err := rpc.DialTCP(dialCtx, addr, source)
+	raw, err := socket.DialTCP(dialCtx, addr, source)
 	stop()
 	if err != nil {
 		return err
 	}
 	defer raw.Close()
-	conn := tls.Client(rpc.WithPrefix(raw, rpc.ByteJoining), conf)
-	if err := rpc.ClientHandshake(ctx, conn, dialStart); err != nil {
+	conn := tls.Client(socket.WithPrefix(raw, rpc.ByteJoining), conf)
+	if err := socket.ClientHandshake(ctx, conn, dialStart); err != nil {
 		return fmt.Errorf("TLS handshake with %s: %w", addr, err)
 	}
 	err = callOnce(ctx, conn, method, args, reply)

@@ -9,6 +9,7 @@ import (
 
 	"lictor/internal/sleep"
 	"lictor/rpc"
+	"lictor/rpc/internal/socket"
 )
 
 // This file has what a client agent does differently in a large cluster. There, a stall of the servers reaches thousands of agents at
@@ -136,7 +137,7 @@ func (p *Pool) slowServers(listed []Target) (slow []Target) {
 	for _, e := range p.sessions {
 		m := e.monitor
 		isWaiting := m.checking.Load() && (!e.dialEnded() || e.isOpen()) // nothing is gained by waiting for a retired session
-		hasStalled := e.dialEnded() && (e.dial.took >= rpc.StalledAfter || e.s != nil && e.s.hasStalled())
+		hasStalled := e.dialEnded() && (e.dial.took >= socket.StalledAfter || e.s != nil && e.s.hasStalled())
 		switch {
 		case e.isOpen() && !isWaiting && m.quietFor() < silentAfter && slices.Contains(listed, m.target):
 			return nil

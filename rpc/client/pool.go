@@ -14,6 +14,7 @@ import (
 	"lictor/internal/flight"
 	"lictor/internal/limit/loglimit"
 	"lictor/rpc"
+	"lictor/rpc/internal/traffic"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -64,7 +65,7 @@ type Pool struct {
 	cfg          PoolConfig
 	log          hclog.Logger
 	logLimit     loglimit.Limiter
-	counters     *rpc.Counters
+	counters     *traffic.Counters
 	callTimeout  atomic.Int64
 	base         context.Context // ends when the pool is closed, which cancels all dials
 	cancel       context.CancelFunc
@@ -140,7 +141,7 @@ func NewPool(cfg PoolConfig) *Pool {
 		cfg.Dialer = tcpDialer{cfg.LocalAddr}
 	}
 	p := &Pool{
-		cfg: cfg, log: cfg.Log, counters: rpc.NewCounters("out", nil),
+		cfg: cfg, log: cfg.Log, counters: traffic.NewCounters("out", nil),
 		sessions: map[serverKey]*poolEntry{}, largeReplies: rpc.NewBudget(int64(cfg.ReplyBytes), int64(cfg.ReplyBytes)),
 	}
 	p.base, p.cancel = context.WithCancel(context.Background())
@@ -237,7 +238,7 @@ func (p *Pool) open(e *poolEntry, key serverKey, t Target) {
 		e.dial = dialResult{err: e.err, took: time.Since(begun)}
 		return
 	}
-	p.count(e.s.conn, t, e.s.tls != nil, rpc.AllButRoleFaults)
+	p.count(e.s.conn, t, e.s.tls != nil, traffic.AllButRoleFaults)
 	e.monitor.connected(e.s)
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -16,6 +16,8 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/internal/codec"
+	"lictor/rpc/internal/mux"
+	"lictor/rpc/internal/socket"
 	"lictor/tlsutil"
 )
 
@@ -31,7 +33,7 @@ type session struct {
 	settings tlsutil.Settings // the TLS settings at the time of the dial
 	dialled  time.Time        // when the dial began
 	opened   time.Time        // when the handshake ended, by the clock of conf
-	mux      *rpc.Session
+	mux      *mux.Session
 
 	mu       sync.Mutex // guards the fields below
 	idle     []*callStream
@@ -58,7 +60,7 @@ func (s *session) unused(d time.Duration) bool {
 
 // callStream is a stream of a session, with its buffers.
 type callStream struct {
-	*rpc.Stream
+	*mux.Stream
 	w   *codec.Codec
 	seq uint64
 
@@ -112,7 +114,7 @@ func (s *session) callOnce(ctx context.Context, method string, args, reply any) 
 	if err == nil {
 		defer s.drop(cs)
 		cs.SetDeadline(time.Time{})
-		defer context.AfterFunc(ctx, func() { cs.SetDeadline(rpc.PastDeadline) })()
+		defer context.AfterFunc(ctx, func() { cs.SetDeadline(socket.PastDeadline) })()
 		cs.seq++
 		err = exchange(cs.w, cs, method, cs.seq, nil, args, maxSingleReply, reply, nil)
 	}
@@ -131,9 +133,9 @@ var errHangs = errors.New("the server hangs: it accepts no new calls")
 
 // open opens a stream. It gives up when ctx ends or after the time limit. If the server hangs, yamux alone would block until
 // the session closes.
-func (s *session) open(ctx context.Context, limit time.Duration) (*rpc.Stream, error) {
+func (s *session) open(ctx context.Context, limit time.Duration) (*mux.Stream, error) {
 	type opened struct {
-		stream *rpc.Stream
+		stream *mux.Stream
 		err    error
 	}
 	done := make(chan opened, 1)
@@ -170,9 +172,9 @@ func (cs *callStream) usable() bool {
 		return false
 	}
 	var b [1]byte
-	cs.SetReadDeadline(rpc.PastDeadline)
+	cs.SetReadDeadline(socket.PastDeadline)
 	n, err := cs.Read(b[:])
-	return n == 0 && rpc.IsTimeout(err)
+	return n == 0 && socket.IsTimeout(err)
 }
 
 // wasRefused reports whether err means that the server has never accepted the stream, so that its call has not run. yamux resets a new
@@ -307,7 +309,7 @@ func (s *session) close() {
 // abort is like close, but also discards unsent data. Otherwise the kernel would keep retransmitting, and an abandoned write
 // could reach the server minutes later.
 func (s *session) abort() {
-	if tcp := rpc.UnderlyingTCP(s.conn.Conn); tcp != nil {
+	if tcp := socket.UnderlyingTCP(s.conn.Conn); tcp != nil {
 		tcp.SetLinger(0) // makes Close discard the unsent data
 	}
 	s.close()
@@ -324,7 +326,7 @@ func (s *session) endCause() error {
 	if stored := s.conn.readErr.Load(); stored != nil {
 		readErr = *stored
 	}
-	if rpc.IsAlert(readErr) {
+	if socket.IsAlert(readErr) {
 		return readErr
 	}
 	return cmp.Or(s.mux.ConnErr(), readErr) // a call can learn of a failed read before the mux does
@@ -332,14 +334,14 @@ func (s *session) endCause() error {
 
 func (s *session) wasClosedByServer() bool {
 	cause := s.endCause()
-	return cause != nil && rpc.HungUp(cause)
+	return cause != nil && socket.HungUp(cause)
 }
 
 // hasStalled reports whether the server has closed a new connection after several seconds, without answering a call. That
 // points to the server's handshake timeout, because a refusal comes at once.
 func (s *session) hasStalled() bool {
 	age := time.Since(s.dialled)
-	return s.wasClosedByServer() && !s.conn.answered.Load() && age >= rpc.StalledAfter && age < establishedAfter
+	return s.wasClosedByServer() && !s.conn.answered.Load() && age >= socket.StalledAfter && age < establishedAfter
 }
 
 // endReason explains why the session's connection ended, from its first failure. If it finds no
@@ -349,7 +351,7 @@ func (s *session) hasStalled() bool {
 // that was merely closed may also be a refusal, but a crash of the server during a call looks the same.
 func (s *session) endReason(err error) (reason error, refused bool) {
 	answered, cause := s.conn.answered.Load(), s.endCause()
-	hasAlert := cause != nil && s.tls != nil && rpc.IsAlert(cause)
+	hasAlert := cause != nil && s.tls != nil && socket.IsAlert(cause)
 	if !hasAlert && s.hasStalled() {
 		return errLateRequest, false
 	}
@@ -365,7 +367,7 @@ func (s *session) endReason(err error) (reason error, refused bool) {
 			return &endError{advise(s.conf, s.target, refusedPlaintext), cause}, false
 		}
 		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}, cause}, false
-	case rpc.HungUp(cause):
+	case socket.HungUp(cause):
 		return &endError{serverStopped, cause}, false
 	case errors.Is(cause, net.ErrClosed):
 		return errClosedHere, false

@@ -7,6 +7,8 @@ import (
 	"fmt"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/socket"
+	"lictor/rpc/internal/traffic"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -21,7 +23,7 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 		return conf.Diagnose(err, tlsutil.Outgoing), err
 	}
 	err = p.pingOnce(ctx, t, tlsConf)
-	if refusesPlaintext := tlsConf == nil && rpc.HungUp(err); refusesPlaintext { // fall back to TLS, as Pool.connect does
+	if refusesPlaintext := tlsConf == nil && socket.HungUp(err); refusesPlaintext { // fall back to TLS, as Pool.connect does
 		tlsConf = conf.FallbackRPC()
 		if tlsConf == nil {
 			return refusedPlaintext, err
@@ -37,7 +39,7 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 	if ctx.Err() != nil {
 		return tlsutil.Diagnosis{Kind: tlsutil.KindTimeout, Reason: "the server did not answer in time"}, err
 	}
-	if tlsConf != nil && rpc.HungUp(err) {
+	if tlsConf != nil && socket.HungUp(err) {
 		return tlsutil.Diagnosis{Kind: tlsutil.KindClosed, Reason: noAnswer}, err
 	}
 	return conf.Diagnose(err, tlsutil.Outgoing), err
@@ -76,7 +78,7 @@ func (p *Pool) RehearseFirst(ctx context.Context, servers []Target) error {
 		switch {
 		case err == nil:
 			return nil
-		case !rpc.IsDialError(err):
+		case !socket.IsDialError(err):
 			return fmt.Errorf("TLS with the server %s (%s): %s", t.Name, t.Addr, p.cfg.TLS.Diagnose(err, tlsutil.Outgoing))
 		}
 	}
@@ -110,7 +112,7 @@ func (p *Pool) replaceSession(s *session) bool {
 	e := &poolEntry{ready: make(chan struct{}), s: s, monitor: newLivenessMonitor(p, t)}
 	close(e.ready)
 	p.monitors.Store(e.monitor, nil)
-	p.count(s.conn, t, s.tls != nil, rpc.AllButRoleFaults)
+	p.count(s.conn, t, s.tls != nil, traffic.AllButRoleFaults)
 	s.conn.noteAnswer()
 	e.monitor.connected(s)
 	p.sessions[t.key()] = e

@@ -13,6 +13,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/internal/codec"
+	"lictor/rpc/internal/socket"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -28,7 +29,7 @@ type outcome struct {
 
 // silent reports whether the connection timed out before any byte had arrived.
 func (o outcome) silent() bool {
-	return !o.answered && len(o.first) == 0 && rpc.IsTimeout(o.err)
+	return !o.answered && len(o.first) == 0 && socket.IsTimeout(o.err)
 }
 
 // Descriptions of a port that is not of the expected kind, for ProbeResult.Err.
@@ -68,7 +69,7 @@ func isTLSRecord(b []byte) bool {
 func (p *prober) overTCP(ctx context.Context, ask func(net.Conn) outcome) outcome {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
 	defer cancel()
-	c, err := rpc.DialTCP(ctx, p.cfg.Addr, p.cfg.LocalAddr)
+	c, err := socket.DialTCP(ctx, p.cfg.Addr, p.cfg.LocalAddr)
 	if err != nil {
 		return outcome{err: err}
 	}
@@ -76,13 +77,13 @@ func (p *prober) overTCP(ctx context.Context, ask func(net.Conn) outcome) outcom
 	p.r.Reachable = true
 	deadline, _ := ctx.Deadline()
 	c.SetDeadline(deadline)
-	defer context.AfterFunc(ctx, func() { c.SetDeadline(rpc.PastDeadline) })()
+	defer context.AfterFunc(ctx, func() { c.SetDeadline(socket.PastDeadline) })()
 	o := ask(c)
-	if rpc.IsAlert(o.err) {
+	if socket.IsAlert(o.err) {
 		// The server has refused the connection. The probe's last connection will make the server move this refusal from
 		// Counts.Refused to Counts.Probes. That works only if the refusal is already counted. The server counts it before it
 		// closes its end, so wait for that.
-		rpc.Linger(c)
+		socket.Linger(c)
 	}
 	return o
 }
@@ -104,10 +105,10 @@ func (p *prober) overTLS(
 		recorder := &firstBytes{Conn: raw}
 		transport := net.Conn(recorder)
 		if len(prefix) > 0 {
-			transport = rpc.WithPrefix(recorder, prefix...)
+			transport = socket.WithPrefix(recorder, prefix...)
 		}
 		conn := tls.Client(transport, p.cfg.TLS.ProbeConfig(opts))
-		if err := rpc.ClientHandshake(context.Background(), conn, time.Now()); err != nil {
+		if err := socket.ClientHandshake(context.Background(), conn, time.Now()); err != nil {
 			return outcome{first: recorder.first, err: err}
 		}
 		p.r.Curve = conn.ConnectionState().CurveID.String()

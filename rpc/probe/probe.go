@@ -10,6 +10,7 @@ import (
 
 	"lictor/internal/text/clip"
 	"lictor/rpc"
+	"lictor/rpc/internal/socket"
 	"lictor/tlsutil"
 )
 
@@ -163,7 +164,7 @@ func (p *prober) recordIfUnreachable(o outcome) bool {
 		return false
 	}
 	description := "no connection: " + clip.To(o.err.Error(), maxQuotedText)
-	if rpc.IsTimeout(o.err) {
+	if socket.IsTimeout(o.err) {
 		description = "no connection: the host did not answer in time"
 	}
 	p.recordOtherPort(BehindNobody, description)
@@ -193,7 +194,7 @@ func (p *prober) probeRPC(ctx context.Context) {
 	withoutCert := p.probeTLS(ctx, []byte{rpc.ByteTLS}, askPing)
 	switch {
 	// An alert means that the port speaks TLS after ByteTLS, but refuses our versions or ciphers.
-	case p.r.AcceptsTLS, p.r.AcceptsPlaintext, rpc.IsAlert(withoutCert.err):
+	case p.r.AcceptsTLS, p.r.AcceptsPlaintext, socket.IsAlert(withoutCert.err):
 		p.r.Behind = BehindRPC
 		p.judge()
 	default:
@@ -242,7 +243,7 @@ func (p *prober) probeHTTPS(ctx context.Context) {
 	}
 	withoutCert := p.probeTLS(ctx, nil, askHead)
 	switch {
-	case p.r.AcceptsTLS, rpc.IsAlert(withoutCert.err):
+	case p.r.AcceptsTLS, socket.IsAlert(withoutCert.err):
 		p.r.Behind = BehindHTTPS
 		p.judge()
 	case withoutCert.silent():
@@ -271,7 +272,7 @@ func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn)
 		p.r.TLSWhy = p.cfg.TLS.Diagnose(o.err, tlsutil.Outgoing).String()
 		return o
 	}
-	wasRefused := rpc.IsAlert(o.err) || rpc.HungUp(o.err)
+	wasRefused := socket.IsAlert(o.err) || socket.HungUp(o.err)
 	p.r.RequiresCert = asksCert && !o.answered && wasRefused
 	settings := p.cfg.TLS.RPC()
 	if p.cfg.HTTPS {

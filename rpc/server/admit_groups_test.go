@@ -13,6 +13,7 @@ import (
 
 	"lictor/internal/limit/connlimit"
 	"lictor/rpc"
+	"lictor/rpc/internal/socket"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -94,12 +95,12 @@ func (p port) secure(raw net.Conn, role tlsutil.Role) *tls.Conn {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	return tls.Client(rpc.WithPrefix(raw, rpc.ByteTLS), conf)
+	return tls.Client(socket.WithPrefix(raw, rpc.ByteTLS), conf)
 }
 
 // ping makes the first call over a connection, and leaves it open.
 func (p port) ping(raw net.Conn, role tlsutil.Role) error {
-	conn := rpc.WithPrefix(p.secure(raw, role), rpc.ByteRPC)
+	conn := socket.WithPrefix(p.secure(raw, role), rpc.ByteRPC)
 	return CallOn(conn, wire.MethodStatusPing)
 }
 
@@ -202,7 +203,7 @@ func TestAHandshakeGivesUpItsWait(t *testing.T) {
 		p, begun := newPort(t, Limits{MaxConnsPerClient: 1}), time.Now()
 		p.takeSlots(groupMembers, time.Minute)
 		err := p.ping(p.dial(nth(clientNet, 1)), tlsutil.RoleClient)
-		if !rpc.HungUp(err) || time.Since(begun) != maxPermitWait {
+		if !socket.HungUp(err) || time.Since(begun) != maxPermitWait {
 			t.Errorf("the call returned %v after %s", err, time.Since(begun))
 		}
 

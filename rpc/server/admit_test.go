@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"lictor/rpc"
+	"lictor/rpc/internal/traffic"
 )
 
 // fakeConn is a connection from any address; closed says whether the server closed it.
@@ -169,8 +169,8 @@ func TestIPv6AddressesAreCounted(t *testing.T) {
 	}
 	// What is remembered of outsiders is bounded by network.
 	for i := range 100 {
-		d.counters.CountOpened(nth("2001:db8:0:3::1", i), rpc.Plaintext)
-		d.counters.CountOpened(nth("2001:db8:0:1::1", i), rpc.Plaintext)
+		d.counters.CountOpened(nth("2001:db8:0:3::1", i), traffic.Plaintext)
+		d.counters.CountOpened(nth("2001:db8:0:1::1", i), traffic.Plaintext)
 	}
 	got := d.Traffic().Peers
 	if last := nth("2001:db8:0:3::1", 99); len(got) != 101 || got[last].Plaintext != 100 {

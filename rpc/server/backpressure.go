@@ -10,6 +10,8 @@ import (
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/internal/buffer"
+	"lictor/rpc/internal/mux"
+	"lictor/rpc/internal/socket"
 )
 
 // This file applies backpressure to a session. yamux buffers up to 256 KiB for each stream until the stream is read, and a
@@ -20,7 +22,7 @@ import (
 // A session may have unreservedUnread unread bytes without reserving memory, and never more than
 // maxUnread.
 const (
-	unreservedUnread = rpc.StreamWindow
+	unreservedUnread = mux.StreamWindow
 	maxUnread        = 8 << 20
 )
 
@@ -32,7 +34,7 @@ type backpressureConn struct {
 	s          *Server
 	ctx        context.Context // ends when the connection is closed
 	end        context.CancelFunc
-	frames     rpc.FrameWatch  // only the reading goroutine uses it
+	frames     mux.FrameWatch  // only the reading goroutine uses it
 	memory     rpc.Reservation // covers the unread bytes; only the reading goroutine uses it
 	unread     atomic.Int64    // bytes that have arrived for the streams, and that no conversation has read
 	catchingUp atomic.Bool     // the reading goroutine waits in catchUp
@@ -104,7 +106,7 @@ func (c *backpressureConn) catchUp() error {
 
 // countedStream is a stream that subtracts the bytes read from the unread count of its connection.
 type countedStream struct {
-	*rpc.Stream
+	*mux.Stream
 	sessionConn   *backpressureConn
 	readSinceIdle int // in bytes
 }
@@ -126,7 +128,7 @@ func (s *countedStream) Read(p []byte) (int, error) {
 
 // end closes the stream. It first discards the buffered data, so that the count of unread bytes stays correct.
 func (s *countedStream) end() {
-	s.SetReadDeadline(rpc.PastDeadline)
+	s.SetReadDeadline(socket.PastDeadline)
 	rest := buffer.Grow(nil, buffer.SharedSize)[:buffer.SharedSize]
 	const maxReads = 2 * unreservedUnread / buffer.SharedSize // for 512 KiB, twice what yamux buffers for a stream
 	for range maxReads {

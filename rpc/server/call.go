@@ -9,6 +9,8 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/internal/codec"
+	"lictor/rpc/internal/socket"
+	"lictor/rpc/internal/traffic"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -52,7 +54,7 @@ func (c *Call) recheckPeer() error {
 	if err := sc.recheck(time.Time{}); err != nil {
 		return s.cfg.TLS.Diagnose(err, tlsutil.Incoming).Err()
 	}
-	hasLostIdentity := kindOf(&c.Peer) == rpc.Verified && s.cfg.TLS.Identify(sc.tlsState()).Serial == ""
+	hasLostIdentity := kindOf(&c.Peer) == traffic.Verified && s.cfg.TLS.Identify(sc.tlsState()).Serial == ""
 	if !hasLostIdentity {
 		return nil
 	}
@@ -131,7 +133,7 @@ func (c *Call) UntilGone(ctx context.Context) (_ context.Context, stop func()) {
 		}
 	}()
 	return ctx, func() {
-		conn.SetReadDeadline(rpc.PastDeadline) // ends the Peek
+		conn.SetReadDeadline(socket.PastDeadline) // ends the Peek
 		<-done
 		conn.SetReadDeadline(time.Time{})
 		cancel()

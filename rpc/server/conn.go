@@ -11,7 +11,8 @@ import (
 
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	"lictor/rpc/internal/mux"
+	"lictor/rpc/internal/traffic"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -51,9 +52,9 @@ type serverConn struct {
 
 	mu         sync.Mutex   // guards the fields below
 	onlyPinged bool         // the peer has called only Status.Ping so far
-	counted    rpc.Kind     // how the open connection is counted; kindNone if it is not
+	counted    traffic.Kind // how the open connection is counted; kindNone if it is not
 	conn       net.Conn     // raw, or TLS over it; nil until the handshake has ended
-	session    *rpc.Session // nil unless the connection carries a yamux session
+	session    *mux.Session // nil unless the connection carries a yamux session
 	sentGoAway bool         // see askToReconnect
 	active     int          // number of calls in progress
 	idle       sleep.Signal // raised when active becomes 0
@@ -118,7 +119,7 @@ func (sc *serverConn) identify() {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	// Under the new settings, an open connection may count as another kind.
-	if sc.counted != rpc.None {
+	if sc.counted != traffic.None {
 		newKind := kindOf(p)
 		sc.s.counters.Move(sc.counted, newKind)
 		sc.counted = newKind
@@ -126,23 +127,23 @@ func (sc *serverConn) identify() {
 }
 
 // kindOf says how a connection of this peer is counted.
-func kindOf(p *Peer) rpc.Kind {
+func kindOf(p *Peer) traffic.Kind {
 	switch {
 	case !p.TLS:
-		return rpc.Plaintext
+		return traffic.Plaintext
 	case p.Identity.Serial == "":
-		return rpc.Unverified
+		return traffic.Unverified
 	}
-	return rpc.Verified
+	return traffic.Verified
 }
 
 // countAccepted counts the connection as accepted, and marks the peer's last recorded failure as over, if scope covers it (see
 // Trouble). It does neither if the connection is already counted.
-func (sc *serverConn) countAccepted(scope rpc.FaultScope) {
+func (sc *serverConn) countAccepted(scope traffic.FaultScope) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	sc.onlyPinged = false
-	if sc.counted == rpc.None {
+	if sc.counted == traffic.None {
 		sc.counted = kindOf(sc.identified.Load())
 		sc.s.counters.CountOpened(sc.ip, sc.counted)
 		sc.s.counters.ResolveFault(sc.ip, scope)
@@ -154,11 +155,11 @@ func (sc *serverConn) countClosed() {
 	sc.mu.Lock()
 	onlyPinged := sc.onlyPinged
 	sc.onlyPinged = false
-	sc.s.counters.Move(sc.counted, rpc.None)
-	sc.counted = rpc.None
+	sc.s.counters.Move(sc.counted, traffic.None)
+	sc.counted = traffic.None
 	sc.mu.Unlock()
 	if onlyPinged {
-		sc.s.countProbe(sc.raw.RemoteAddr(), kindOf(sc.identified.Load()) == rpc.Verified)
+		sc.s.countProbe(sc.raw.RemoteAddr(), kindOf(sc.identified.Load()) == traffic.Verified)
 	}
 }
 
@@ -169,12 +170,12 @@ func (sc *serverConn) noteMethod(method string) {
 		return
 	}
 	if method != wire.MethodStatusPing {
-		sc.countAccepted(rpc.AllButRoleFaults)
+		sc.countAccepted(traffic.AllButRoleFaults)
 		return
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.onlyPinged = sc.counted == rpc.None // any other method would have got the connection counted
+	sc.onlyPinged = sc.counted == traffic.None // any other method would have got the connection counted
 	if sc.onlyPinged {
 		sc.s.counters.NotePing(sc.ip, kindOf(sc.identified.Load()))
 	}

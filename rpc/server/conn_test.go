@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/yamux"
 
-	"lictor/rpc"
+	"lictor/rpc/internal/mux"
 	"lictor/test/harness/expect"
 )
 
@@ -39,7 +39,7 @@ func TestClosingAConnectionDoesNotWait(t *testing.T) {
 func TestQueuedAnswerKeepsAConnectionBusy(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
 		near, far := net.Pipe()
-		session, err := rpc.NewSession(t.Context(), near, rpc.Config(hclog.NewNullLogger(), time.Minute), yamux.Server, nil)
+		session, err := mux.NewSession(t.Context(), near, mux.Config(hclog.NewNullLogger(), time.Minute), yamux.Server, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -16,6 +16,7 @@ import (
 	"lictor/internal/text/clip"
 	"lictor/rpc"
 	"lictor/rpc/internal/codec"
+	"lictor/rpc/internal/socket"
 	"lictor/rpc/wire"
 )
 
@@ -64,7 +65,7 @@ func (c *conversation) serve(ctx context.Context) error {
 	ctx = rpc.WithForwardedReply(ctx, &c.forwarded)
 	for {
 		if err := c.serveRequest(ctx); err != nil {
-			if hasStalled := rpc.IsTimeout(err) && !errors.Is(err, errIdle) && !c.sc.pending(); hasStalled {
+			if hasStalled := socket.IsTimeout(err) && !errors.Is(err, errIdle) && !c.sc.pending(); hasStalled {
 				c.s.report(limit.RPCStall, c.sc)
 			}
 			return err
@@ -115,7 +116,7 @@ func (c *conversation) read() (r request, err error) {
 	// pending connection keeps its handshake deadline instead.
 	if !c.w.HasInput() {
 		c.releaseBuffers()
-		if err := c.w.AwaitInput(); rpc.IsTimeout(err) {
+		if err := c.w.AwaitInput(); socket.IsTimeout(err) {
 			return r, fmt.Errorf("%w: %w", errIdle, err)
 		} else if err != nil {
 			return r, err

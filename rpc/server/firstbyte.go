@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/traffic"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -141,7 +142,7 @@ func (s *Server) handOver(sc *serverConn, conn net.Conn, protocol byte, cancelCl
 		}
 		sc.handedOver.Store(true)
 		sc.markRequested()
-		sc.countAccepted(rpc.AllFaults)
+		sc.countAccepted(traffic.AllFaults)
 		cancelCloseOnStop()
 		closed := make(chan struct{})
 		serve(&handedConn{Conn: conn, done: sync.OnceFunc(func() { close(closed) })}, peer)

@@ -7,7 +7,7 @@ import (
 	"net"
 	"sync"
 
-	"lictor/rpc"
+	"lictor/rpc/internal/traffic"
 	"lictor/rpc/wire"
 )
 
@@ -34,7 +34,7 @@ func (s *Server) serveGRPC(sc *serverConn, conn net.Conn) error {
 		return errNoPreface
 	}
 	sc.markRequested()
-	sc.countAccepted(rpc.AllFaults) // also marks the peer's last recorded failure (Trouble) as over, whatever its kind
+	sc.countAccepted(traffic.AllFaults) // also marks the peer's last recorded failure (Trouble) as over, whatever its kind
 
 	closed := make(chan struct{})
 	grpcConn := &prefacedConn{

@@ -7,7 +7,7 @@ import (
 	"runtime"
 	"time"
 
-	"lictor/rpc"
+	"lictor/rpc/internal/socket"
 )
 
 // This file limits how many TLS handshakes compute at the same time. When a server fails, thousands of agents connect to the
@@ -59,7 +59,7 @@ func (s *Server) acquirePermit(ctx context.Context, sc *serverConn) (handshakePe
 	defer timer.Stop()
 	select {
 	case handshakes <- struct{}{}:
-		if !rpc.PeerHasClosed(sc.raw) {
+		if !socket.PeerHasClosed(sc.raw) {
 			return handshakes, nil
 		}
 		<-handshakes

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/rpc"
+	"lictor/rpc/internal/socket"
 	"lictor/test/harness/expect"
 )
 
@@ -40,7 +40,7 @@ func TestNoHandshakeForAClientThatHasGone(t *testing.T) {
 		defer raw.Close()
 		if hasGone {
 			client.Close()
-			expect.Eventually(t, "the server's kernel knows that the client has gone", func() bool { return rpc.PeerHasClosed(raw) })
+			expect.Eventually(t, "the server's kernel knows that the client has gone", func() bool { return socket.PeerHasClosed(raw) })
 		}
 		errBegun := errors.New("the handshake has begun")
 		conf := &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, errBegun }}

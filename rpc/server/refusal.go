@@ -12,8 +12,8 @@ import (
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/text/clip"
-	"lictor/rpc"
 	"lictor/rpc/internal/codec"
+	"lictor/rpc/internal/socket"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -111,7 +111,7 @@ func (s *Server) countProbe(peer net.Addr, verified bool) {
 // logHandshakeFailure logs why a connection ended before its first request.
 func (s *Server) logHandshakeFailure(sc *serverConn, err error) {
 	peer := sc.raw.RemoteAddr()
-	if rpc.IsTimeout(err) {
+	if socket.IsTimeout(err) {
 		s.report(limit.RPCHandshakeTimeout, sc)
 	}
 	switch {
@@ -122,14 +122,14 @@ func (s *Server) logHandshakeFailure(sc *serverConn, err error) {
 	case errors.Is(err, errNoFirstByte), errors.Is(err, errNoRequest) && errors.Is(err, io.EOF):
 		s.log.Trace("connection closed before its first byte", "from", peer)
 		return
-	case errors.Is(err, errNoRequest) && rpc.HungUp(err):
+	case errors.Is(err, errNoRequest) && socket.HungUp(err):
 		s.logRefusal("handshake", peer, "connection closed", "reason", errNoRequest)
 		return
-	case rpc.IsTimeout(err) && errors.Is(err, errHandshake):
+	case socket.IsTimeout(err) && errors.Is(err, errHandshake):
 		s.logRefusal("timeout", peer, "connection closed", "reason", "no complete TLS handshake within limits.rpc_handshake_timeout",
 			"fix", s.cfg.TLS.Diagnose(err, tlsutil.Incoming).Fix)
 		return
-	case rpc.IsTimeout(err):
+	case socket.IsTimeout(err):
 		s.logRefusal("timeout", peer, "connection closed", "reason", "no complete request within limits.rpc_handshake_timeout")
 		return
 	}
@@ -155,7 +155,7 @@ func (s *Server) logConnEnd(sc *serverConn, err error) {
 		fallthrough
 	case codec.Malformed(err):
 		s.logRefusal("malformed", peer, "connection closed", "reason", err)
-	case rpc.IsTimeout(err):
+	case socket.IsTimeout(err):
 		s.log.Debug("idle connection closed", "from", peer)
 	default:
 		s.log.Debug("connection ended", "from", peer, "error", clip.To(err.Error(), 256))

@@ -17,6 +17,8 @@ import (
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/limit/loglimit"
 	"lictor/rpc"
+	"lictor/rpc/internal/socket"
+	"lictor/rpc/internal/traffic"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -81,7 +83,7 @@ type Server struct {
 	log         hclog.Logger
 	lim         atomic.Pointer[Limits]
 	logLimit    loglimit.Limiter // limits log lines that peers can cause
-	counters    *rpc.Counters
+	counters    *traffic.Counters
 	openStreams *connlimit.Calls  // the streams of all sessions, with the idle ones
 	refusals    chan struct{}     // a semaphore for the streams that wait for their refusal
 	streams     connlimit.Counter // the open streams, by address
@@ -116,7 +118,7 @@ func New(cfg Config) (*Server, error) {
 		cfg.NameOf = func(netip.Addr) string { return "" }
 	}
 	s := &Server{
-		cfg: cfg, log: cfg.Log, counters: rpc.NewCounters("in", cfg.NameOf),
+		cfg: cfg, log: cfg.Log, counters: traffic.NewCounters("in", cfg.NameOf),
 		listeners: map[net.Listener]struct{}{},
 	}
 	s.initCounts()
@@ -206,7 +208,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		case err != nil:
 			return fmt.Errorf("rpc: listener %s was closed: %w", ln.Addr(), err)
 		default:
-			rpc.RetransmitSteadily(raw)
+			socket.RetransmitSteadily(raw)
 			if sc := s.admit(raw); sc != nil {
 				handlers.Go(func() { s.handle(ctx, sc) })
 			}
@@ -229,7 +231,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 	conn, protocol, err := s.negotiate(ctx, sc, deadline)
 	if err != nil {
 		s.logHandshakeFailure(sc, err)
-		rpc.Linger(sc.raw)
+		socket.Linger(sc.raw)
 		return
 	}
 	sc.establish(conn)
@@ -243,7 +245,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 	if stillAdmitted := s.regroup(sc); !stillAdmitted {
 		return
 	}
-	if kindOf(sc.identified.Load()) == rpc.Verified {
+	if kindOf(sc.identified.Load()) == traffic.Verified {
 		s.cfg.TLS.RecordPeer(sc.ip, sc.tlsState())
 	}
 	switch protocol {
@@ -253,7 +255,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 		err = c.serve(ctx)
 		c.w.Release()
 	case rpc.ByteMux:
-		sc.countAccepted(rpc.AllButRoleFaults) // also marks the peer's last recorded failure as over, unless it was about the peer's role
+		sc.countAccepted(traffic.AllButRoleFaults) // also marks the peer's last recorded failure as over, unless it was about the peer's role
 		err = s.serveSession(ctx, sc, conn)
 	case rpc.ByteRaft, rpc.ByteSnapshot, rpc.ByteGossip:
 		s.handOver(sc, conn, protocol, cancelCloseOnStop)

@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/internal/limit"
-	"lictor/rpc"
 	"lictor/rpc/internal/codec"
+	"lictor/rpc/internal/mux"
 )
 
 // This file serves yamux sessions. server_streams.go limits their streams.
@@ -20,7 +20,7 @@ import (
 func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn) error {
 	l := s.limits()
 	sessionConn := newBackpressureConn(ctx, s, sc, conn)
-	session, err := rpc.NewSession(ctx, sessionConn, rpc.Config(s.log, l.WriteTimeout), yamux.Server, nil)
+	session, err := mux.NewSession(ctx, sessionConn, mux.Config(s.log, l.WriteTimeout), yamux.Server, nil)
 	if err != nil {
 		return err
 	}

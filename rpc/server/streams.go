@@ -13,6 +13,7 @@ import (
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/internal/codec"
+	"lictor/rpc/internal/mux"
 	"lictor/rpc/wire"
 )
 
@@ -105,7 +106,7 @@ var errManyStreams = errors.New("the peer does not close its streams")
 
 // awaitClosingStreams returns when the session has at most maxUncountedStreams. A peer that is merely busy is slowed down by that. After
 // Limits.RequestTimeout it returns errManyStreams.
-func (s *Server) awaitClosingStreams(ctx context.Context, sc *serverConn, session *rpc.Session) error {
+func (s *Server) awaitClosingStreams(ctx context.Context, sc *serverConn, session *mux.Session) error {
 	const pause = 10 * time.Millisecond // yamux does not signal the end of a stream
 	for waited := time.Duration(0); session.NumStreams()-int(sc.streams.Load()) > maxUncountedStreams; waited += pause {
 		if waited >= s.limits().RequestTimeout {

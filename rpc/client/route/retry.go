@@ -11,6 +11,7 @@ import (
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	rpcclient "lictor/rpc/client"
+	"lictor/rpc/internal/socket"
 	"lictor/rpc/wire"
 )
 
@@ -122,7 +123,7 @@ func (c *routedCall) describe(ctx context.Context, a attempt) failedAttempt {
 		isLookup:   rpc.IsTokenLookup(c.Method) && !c.IsBlocking(),
 		waited:     c.IsBlocking() && c.router.Interrupted(c.query.options, a.err, a.begun),
 		cancelled:  ctx.Err() != nil,
-		timedOut:   rpc.DeadlinePassed(ctx),
+		timedOut:   socket.DeadlinePassed(ctx),
 		overdue:    overdue(c.dc, c.Request, time.Since(a.begun)),
 		allDown:    noneIsLeft && !c.waitsForServers,
 		moves:      c.moves,

@@ -1,6 +1,4 @@
-package rpc
-
-import "lictor/internal/text/clip"
+package traffic
 
 import (
 	"net/netip"
@@ -12,6 +10,8 @@ import (
 
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/peerfault"
+	"lictor/internal/text/clip"
+	"lictor/rpc"
 	"lictor/tlsutil"
 )
 
@@ -66,7 +66,7 @@ type Counters struct {
 	faults    peerfault.Table[tlsutil.Diagnosis]
 
 	mu    sync.Mutex // guards the fields below
-	total Counts
+	total rpc.Counts
 	peers map[netip.Addr]*peerCounts // by the result of the method key
 	open  [numConnKinds]int          // the number of open connections of each kind
 	// knownPeers is how many entries of peers have ever got weightKnown, up to maxKnownPeers.
@@ -97,7 +97,7 @@ func (a *evictionRank) yieldsTo(weight int, now time.Time) bool {
 
 type peerCounts struct {
 	evictionRank
-	Counts
+	rpc.Counts
 	lastAddr netip.Addr // the peer's latest address
 	// refusedAt says when the peer was last refused for plaintext, and for a missing certificate. These refusals may turn out
 	// to be part of a Probe; see CountProbe.
@@ -200,7 +200,7 @@ func (tc *Counters) CountOpened(ip netip.Addr, k Kind) {
 	metrics.IncrCounterWithLabels([]string{"rpc", "connections"}, 1, tc.labels(k))
 }
 
-func addOpened(c *Counts, k Kind, now time.Time) {
+func addOpened(c *rpc.Counts, k Kind, now time.Time) {
 	switch k {
 	case Plaintext:
 		c.Plaintext++
@@ -267,7 +267,7 @@ func (tc *Counters) CountProbe(ip netip.Addr, verified bool) (reclassified int) 
 		}
 		tc.ResolveFault(ip, AllButRoleFaults)
 	}
-	for _, c := range []*Counts{&tc.total, &e.Counts} {
+	for _, c := range []*rpc.Counts{&tc.total, &e.Counts} {
 		c.Refused -= uint64(reclassified)
 		c.Probes += uint64(reclassified) + 1
 	}
@@ -356,11 +356,11 @@ func (tc *Counters) ResolveFault(ip netip.Addr, scope FaultScope) {
 }
 
 // Traffic returns a copy of the counts.
-func (tc *Counters) Traffic() Traffic {
+func (tc *Counters) Traffic() rpc.Traffic {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
-	t := Traffic{Since: tc.since, Total: tc.total, Peers: make(map[netip.Addr]Counts, len(tc.peers))}
-	t.Open = Open{tc.open[Plaintext], tc.open[Unverified], tc.open[Verified]}
+	t := rpc.Traffic{Since: tc.since, Total: tc.total, Peers: make(map[netip.Addr]rpc.Counts, len(tc.peers))}
+	t.Open = rpc.Open{tc.open[Plaintext], tc.open[Unverified], tc.open[Verified]}
 	for key, e := range tc.peers {
 		// Show an IPv6 network under the address that was seen last, unless that address has an entry of its own.
 		if e.lastAddr != key && tc.peers[e.lastAddr] == nil {
@@ -372,9 +372,9 @@ func (tc *Counters) Traffic() Traffic {
 }
 
 // Troubles returns the last fault of each peer, the latest first.
-func (tc *Counters) Troubles() (list []Trouble) {
+func (tc *Counters) Troubles() (list []rpc.Trouble) {
 	for _, e := range tc.faults.List() {
-		list = append(list, Trouble{
+		list = append(list, rpc.Trouble{
 			Peer: e.Peer, Name: e.Name, Reason: e.Detail.Reason, Fix: e.Detail.Fix, Time: e.Last, Count: e.Count,
 			Over: e.Over, Lasting: e.Lasting(),
 		})

@@ -1,4 +1,4 @@
-package rpc
+package traffic
 
 import (
 	"net/netip"

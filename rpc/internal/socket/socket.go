@@ -1,4 +1,4 @@
-package rpc
+package socket
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"time"
 
+	"lictor/rpc"
 	"lictor/tlsutil"
 )
 
@@ -65,7 +66,7 @@ func (c *prefixConn) Write(p []byte) (int, error) {
 }
 
 // CloseWrite tells the peer that no more data follows. Over TLS it sends an alert.
-func (c *prefixConn) CloseWrite() error { return CloseWrite(c.Conn) }
+func (c *prefixConn) CloseWrite() error { return rpc.CloseWrite(c.Conn) }
 
 // UnderlyingTCP returns the TCP connection under TLS and WithPrefix, or nil if conn is not TCP.
 func UnderlyingTCP(conn net.Conn) *net.TCPConn {
@@ -89,7 +90,7 @@ const (
 // Linger discards what a refused peer still sends, before the connection is closed. Closing a socket with unread bytes resets
 // the connection. The reset could arrive before the TLS alert that tells the peer why it was refused.
 func Linger(raw net.Conn) {
-	if CloseWrite(raw) != nil {
+	if rpc.CloseWrite(raw) != nil {
 		return
 	}
 	raw.SetDeadline(time.Now().Add(lingerTime))

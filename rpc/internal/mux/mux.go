@@ -1,4 +1,4 @@
-package rpc
+package mux
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/internal/sleep"
+	"lictor/rpc/internal/socket"
 )
 
 // Session is a yamux session, at either end of a connection.
@@ -137,7 +138,7 @@ func (m *Session) End() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for s := range m.streams {
-		s.Stream.SetDeadline(PastDeadline)
+		s.Stream.SetDeadline(socket.PastDeadline)
 	}
 }
 
@@ -240,7 +241,7 @@ func (s *Stream) SetDeadline(t time.Time) error {
 func (s *Stream) SetReadDeadline(t time.Time) error {
 	err := s.Stream.SetReadDeadline(t)
 	if s.m.ended.Load() { // checked last, because End may run at the same time
-		err = s.Stream.SetReadDeadline(PastDeadline)
+		err = s.Stream.SetReadDeadline(socket.PastDeadline)
 	}
 	return err
 }
@@ -248,7 +249,7 @@ func (s *Stream) SetReadDeadline(t time.Time) error {
 func (s *Stream) SetWriteDeadline(t time.Time) error {
 	err := s.Stream.SetWriteDeadline(t)
 	if s.m.ended.Load() {
-		err = s.Stream.SetWriteDeadline(PastDeadline)
+		err = s.Stream.SetWriteDeadline(socket.PastDeadline)
 	}
 	return err
 }

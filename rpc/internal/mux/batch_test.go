@@ -1,4 +1,4 @@
-package rpc
+package mux
 
 import (
 	"bytes"
@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lictor/rpc/internal/socket"
 )
 
 // writeFrame writes a frame as yamux does. Without a body, it is no data frame.
@@ -99,7 +101,7 @@ func TestFailedBatchClosesTheConnection(t *testing.T) {
 		if _, err := conn.Read(make([]byte, 1)); err != io.ErrClosedPipe {
 			t.Errorf("the read has ended with %v", err)
 		}
-		if err := writeFrame(conn, 2, []byte("the next call")); !IsTimeout(err) {
+		if err := writeFrame(conn, 2, []byte("the next call")); !socket.IsTimeout(err) {
 			t.Errorf("the next write has ended with %v", err)
 		}
 	})
