@@ -58,7 +58,7 @@ func HasNoRole(err error) bool {
 	if !errors.Is(err, wire.ErrPermissionDenied) || !errors.Is(err, wire.ErrUnknownCaller) {
 		return false
 	}
-	// The error ends with all classes of the caller (see Server.allow), and a role would follow the text of ErrUnknownCaller.
+	// The error ends with all classes of the caller (see allow in package server), and a role would follow the text of ErrUnknownCaller.
 	text := strings.TrimSuffix(err.Error(), ", "+wire.AllowUnasked.String())
 	return strings.HasSuffix(text, string(wire.ErrUnknownCaller))
 }
@@ -71,7 +71,7 @@ func isAnyOf(err error, kinds []wire.Error) bool {
 }
 
 // tokenLookups are the methods with which an agent finds the rights of a token. They are the last that a server refuses, and a
-// Router does not retry them then. Otherwise the agent would apply acl.down_policy, and any caller could cause that with a flood.
+// router does not retry them then. Otherwise the agent would apply acl.down_policy, and any caller could cause that with a flood.
 var tokenLookups = []string{wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve}
 
 // IsTokenLookup reports whether a method is one of those with which an agent finds the rights of a token.

@@ -46,7 +46,7 @@ var serverStateErrors = append([]wire.Error{wire.ErrNoMethod, wire.ErrNoService,
 // ErrorText returns the text that a peer receives for the error of a call.
 //
 // An error may echo part of the request without double quotes, as the error of a regular expression does. If the peer would
-// mistake the echo for one of serverStateErrors, errorText replaces the spaces in the echo with underscores.
+// mistake the echo for one of serverStateErrors, ErrorText replaces the spaces in the echo with underscores.
 func ErrorText(err error) string {
 	text := clip.To(err.Error(), maxErrorText)
 	for _, kind := range serverStateErrors {

@@ -6,14 +6,14 @@ import (
 )
 
 // Counts has the numbers of connections with one peer, or with all, since the process
-// started. A Server counts the connections that it accepted, a Pool those that it
+// started. A server counts the connections that it accepted, a pool those that it
 // dialled.
 type Counts struct {
 	Plaintext  uint64
 	Unverified uint64 // TLS, but the peer showed no certificate, or it was not verified
 	Verified   uint64 // TLS with a verified peer
 	Refused    uint64 // refused by either end because of encryption or identity
-	// Probes counts the connections of Probe, including the refused ones. The other fields do not count them.
+	// Probes counts the connections of package probe, including the refused ones. The other fields do not count them.
 	Probes uint64
 
 	LastPlaintext time.Time // zero if there was no plaintext connection
@@ -22,7 +22,7 @@ type Counts struct {
 // Open has the numbers of open connections, as in the metric rpc.open.
 type Open struct{ Plaintext, Unverified, Verified int }
 
-// Traffic has the counts of a Server or a Pool.
+// Traffic has the counts of a server or a pool.
 type Traffic struct {
 	Since time.Time // when counting began
 	Total Counts
@@ -46,10 +46,10 @@ type Trouble struct {
 	// Over means that Reason is outdated, for one of these causes:
 	//   - A later connection with the peer has worked. If the failure was about a role, a connection for ordinary calls is not
 	//     enough, because other roles may make such calls too.
-	//   - For a Pool: the peer accepts no TCP connection any more, so encryption is not why it cannot be reached.
-	//   - For a Server: the failure was only a test by Probe.
+	//   - For a pool: the peer accepts no TCP connection any more, so encryption is not why it cannot be reached.
+	//   - For a server: the failure was only a test by a probe.
 	//   - The failures have stopped.
 	Over bool
-	// Lasting reports whether the failures have recurred for some seconds. A Probe or a change of settings does not do that.
+	// Lasting reports whether the failures have recurred for some seconds. A probe or a change of settings does not do that.
 	Lasting bool
 }

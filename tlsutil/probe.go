@@ -25,7 +25,7 @@ type ProbeOptions struct {
 	OnCertRequest func()
 }
 
-// ProbeConfig returns the tls.Config for a connection that only tests a server, as rpc.Probe does. The connection does
+// ProbeConfig returns the tls.Config for a connection that only tests a server, as rpcprobe.Run does. The connection does
 // not verify the server, so the caller must not send anything secret. The caller can verify the server's chain with
 // Judge.
 func (c *Configurator) ProbeConfig(o ProbeOptions) *tls.Config {

@@ -152,7 +152,7 @@ func (s *Server) Recheck() {
 // the current TLS settings.
 func (s *Server) RenewConns() { s.Raft.CloseConns() }
 
-// WouldRefuse returns the callers that other TLS settings would refuse: see rpc.Server.WouldRefuse.
+// WouldRefuse returns the callers that other TLS settings would refuse: see rpcserver.Server.WouldRefuse.
 func (s *Server) WouldRefuse(conf *tlsutil.Configurator) (refused, plaintext []netip.Addr) {
 	return s.RPC.WouldRefuse(conf)
 }

@@ -81,7 +81,7 @@ const maxSingleReply = 8 << 20
 // Call calls method on t and decodes the answer into reply. A nil reply discards the answer. Call returns when the answer
 // arrives, the connection is lost, or ctx ends. If ctx has no deadline, CallTimeout applies, after the wait time of a blocking query.
 //
-// A RemoteError comes from the handler. After any other error the call may have run, unless NotSent reports that it has not.
+// An rpc.RemoteError comes from the handler. After any other error the call may have run, unless rpc.NotSent reports that it has not.
 // If the pool has a Router, a silent connection that the router abandons is also treated as lost.
 func (p *Pool) Call(ctx context.Context, t Target, method string, args, reply any) error {
 	return p.Do(ctx, t, NewRequest(ctx, method, args, reply))

@@ -178,7 +178,7 @@ func (p *Pool) logLost(t Target, reason error) {
 }
 
 // count adds a connection to the traffic counters, where it counts as open until it closes. The first answer on the connection proves
-// that the server accepts this agent, and marks the last recorded failure with that server as over, if scope covers it (see Trouble).
+// that the server accepts this agent, and marks the last recorded failure with that server as over, if scope covers it (see rpc.Trouble).
 func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope traffic.FaultScope) {
 	ip, k := parseIP(t.Addr), traffic.Plaintext
 	if overTLS {

@@ -155,7 +155,7 @@ func (c *dialledConn) recheck() {
 	time.AfterFunc(grace, func() { c.abandon(reason) })
 }
 
-// abandon closes the connection while its caller may still use it. Read and Write then return the reason, as an error for which Lost is true.
+// abandon closes the connection while its caller may still use it. Read and Write then return the reason, as an error for which rpc.Lost is true.
 func (c *dialledConn) abandon(reason error) {
 	c.abandoned.CompareAndSwap(nil, new(rpc.MarkLost(reason)))
 	c.watchedConn.Close()

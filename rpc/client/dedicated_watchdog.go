@@ -11,7 +11,7 @@ import (
 	"lictor/rpc"
 )
 
-// This file detects a silent server (see client_liveness.go) on a dedicated connection, which carries gRPC streams, a snapshot, or
+// This file detects a silent server (see slowserver.go) on a dedicated connection, which carries gRPC streams, a snapshot, or
 // the single call of Pool.CallVerified. The pool cannot ping on these connections: snapshots and single calls have no pings, and
 // Consul's servers permit only one gRPC ping in 15 s.
 //
@@ -99,7 +99,7 @@ func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, openedC
 //
 // canUseOtherServer says whether the user of the dedicated connection could go on with another server. If so, the ping of a silent
 // server fails as soon as the router has found a connection that works. Otherwise the ping waits as long as a write request
-// would that has already been sent (see client_failover.go).
+// would that has already been sent (see route.Router.Call).
 func (p *Pool) watchdogPing(ctx context.Context, t Target, canUseOtherServer bool) error {
 	begun := time.Now()
 	err := p.Do(ctx, t, newPing(canUseOtherServer))

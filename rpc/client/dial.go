@@ -137,7 +137,7 @@ func (p *Pool) start(ctx context.Context, t Target, conf *tls.Config) (*session,
 		dialled: dialled, opened: p.cfg.TLS.Now(), lastUsed: time.Now(),
 	}
 	s.conn.onGoAway = func() { s.drain(p.cfg.DrainGrace) }
-	s.mux, err = mux.NewSession(p.base, s.conn, mux.Config(p.log, 10*time.Second), yamux.Client, s.suspect)
+	s.mux, err = mux.New(p.base, s.conn, mux.Config(p.log, 10*time.Second), yamux.Client, s.suspect)
 	if err != nil {
 		conn.Close()
 		return nil, err

@@ -54,7 +54,7 @@ func over(t testing.TB, p *Pool, conn net.Conn) (*session, Target) {
 	target := Target{Addr: "127.0.0.1:1", Datacenter: "dc1", Name: "server"}
 	s := &session{target: target, conn: &watchedConn{Conn: conn}, lastUsed: time.Now()}
 	var err error
-	if s.mux, err = mux.NewSession(p.base, s.conn, mux.Config(p.log, time.Second), yamux.Client, nil); err != nil {
+	if s.mux, err = mux.New(p.base, s.conn, mux.Config(p.log, time.Second), yamux.Client, nil); err != nil {
 		t.Fatal(err)
 	}
 	ready := make(chan struct{})

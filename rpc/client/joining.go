@@ -22,7 +22,7 @@ const joiningDialTimeout = 10 * time.Second
 // CallJoining makes one call to the server at addr, over a connection for joining agents. Such an agent has no valid
 // certificate yet; conf says which servers it trusts. source is the local address; the zero address means any.
 //
-// A RemoteError comes from the handler. After any other error the call may have run.
+// An rpc.RemoteError comes from the handler. After any other error the call may have run.
 func CallJoining(ctx context.Context, source netip.Addr, addr string, conf *tls.Config, method string, args, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, joiningTimeout)
 	defer cancel()
@@ -47,7 +47,7 @@ func CallJoining(ctx context.Context, source netip.Addr, addr string, conf *tls.
 
 var errNoVerifiedSession = errors.New("rpc: there is no TLS session to a server that may get this call")
 
-// CallOnSession is like CallJoining, over the pool's session to the server at addr. It never dials. It sends nothing (see NotSent) unless that
+// CallOnSession is like CallJoining, over the pool's session to the server at addr. It never dials. It sends nothing (see rpc.NotSent) unless that
 // session is not silent, uses TLS, and the server's certificate matches target.
 func (p *Pool) CallOnSession(ctx context.Context, addr string, target tlsutil.JoinTarget, method string, args, reply any) error {
 	e := p.entry(Target{Addr: addr, Datacenter: target.Datacenter})

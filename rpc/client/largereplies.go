@@ -19,7 +19,7 @@ import (
 const (
 	// largeReply is the size from which a reply takes turns.
 	largeReply = codec.MaxComposed / 2
-	// turnTimeout is how long a reply waits for its turn. It is shorter than the server's Limits.WriteTimeout.
+	// turnTimeout is how long a reply waits for its turn. It is shorter than server.Limits.WriteTimeout.
 	turnTimeout = 8 * time.Second
 )
 

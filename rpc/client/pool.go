@@ -141,7 +141,7 @@ func NewPool(cfg PoolConfig) *Pool {
 		cfg.Dialer = tcpDialer{cfg.LocalAddr}
 	}
 	p := &Pool{
-		cfg: cfg, log: cfg.Log, counters: traffic.NewCounters("out", nil),
+		cfg: cfg, log: cfg.Log, counters: traffic.New("out", nil),
 		sessions: map[serverKey]*poolEntry{}, largeReplies: rpc.NewBudget(int64(cfg.ReplyBytes), int64(cfg.ReplyBytes)),
 	}
 	p.base, p.cancel = context.WithCancel(context.Background())

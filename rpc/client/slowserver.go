@@ -12,8 +12,8 @@ import (
 
 // This file detects a connection that has gone silent. A frozen server, a machine that is off, and a firewall that drops
 // packets do not close the connection. So while calls wait on a quiet connection, its livenessMonitor pings the server. The
-// connection is silent if no byte arrives within silentAfter. Silence alone ends no call: client_failover.go decides what
-// happens to the calls.
+// connection is silent if no byte arrives within silentAfter. Silence alone ends no call: the router decides what
+// happens to the calls, in route/slowserver.go.
 
 // urgency says how soon a waiting call makes the monitor ping the server.
 type urgency int

@@ -18,7 +18,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file makes the individual connections of a Probe, and recognizes the protocol that answers.
+// This file makes the individual connections of a probe, and recognizes the protocol that answers.
 
 // outcome is the result of one connection.
 type outcome struct {
@@ -32,7 +32,7 @@ func (o outcome) silent() bool {
 	return !o.answered && len(o.first) == 0 && socket.IsTimeout(o.err)
 }
 
-// Descriptions of a port that is not of the expected kind, for ProbeResult.Err.
+// Descriptions of a port that is not of the expected kind, for Result.Err.
 const (
 	webServerText  = "it is a web server"
 	httpsText      = "it expects TLS from the first byte, as an HTTPS API does"

@@ -10,9 +10,9 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file compares the findings of a Probe, which makes test connections to the port of another agent, with our TLS settings.
+// This file compares the findings of a probe, which makes test connections to the port of another agent, with our TLS settings.
 //
-// Two certificates take part. In ProbeResult, CertificateOK, CertificateWhy and NameOK are about the probed agent's certificate ("theirs").
+// Two certificates take part. In Result, CertificateOK, CertificateWhy and NameOK are about the probed agent's certificate ("theirs").
 // HaveCert, CertAccepted and CertWhy are about the certificate that the probe has presented ("ours").
 
 // judge completes the result. It describes the server's certificates, says whether their chain and name pass our verification, and
@@ -95,7 +95,7 @@ func daysLeft(expiry, now time.Time) int {
 	return days
 }
 
-// judgeUse sets Usable, Why and Fix. It follows the decisions of Pool.connect. chainDiag and nameDiag say what is wrong
+// judgeUse sets Usable, Why and Fix. It follows the decisions of a client.Pool that dials. chainDiag and nameDiag say what is wrong
 // with the server's certificate chain and with its name.
 func (p *prober) judgeUse(chainDiag, nameDiag tlsutil.Diagnosis) {
 	r, s := &p.r, p.cfg.TLS.RPC()
@@ -142,15 +142,22 @@ func (p *prober) judgeUse(chainDiag, nameDiag tlsutil.Diagnosis) {
 	}
 }
 
+// evidence says what a verdict rests on.
+type evidence int
+
+const (
+	inferred evidence = iota // the certificates
+	observed                 // a connection of the probe
+)
+
 // judgeSettings sets Verdicts: one for each verify setting on this agent ("here") and on the probed agent ("there").
 //
 // theirCert and ourCert say which verify settings each certificate passes. Both are verified with our CAs, because the probed agent does
-// not tell which CAs it trusts. A verdict is "observed" if a connection of the probe has shown it, and "inferred" otherwise.
+// not tell which CAs it trusts.
 func (p *prober) judgeSettings(theirCert tlsutil.Judgement) {
 	r, conf := &p.r, p.cfg.TLS
-	const observed, inferred = true, false // the values of Verdict.Seen
-	add := func(setting, end string, seen bool, err error) {
-		v := Verdict{Setting: setting, End: end, Pass: err == nil, Seen: seen}
+	add := func(setting, end string, basis evidence, err error) {
+		v := Verdict{Setting: setting, End: end, Pass: err == nil, Seen: basis == observed}
 		if err != nil {
 			v.Why = conf.Diagnose(err, tlsutil.Outgoing).Reason
 		}
@@ -167,8 +174,12 @@ func (p *prober) judgeSettings(theirCert tlsutil.Judgement) {
 	}
 
 	// Would our settings accept their certificate? The last verdict is for the opposite direction, in which the probed agent calls us.
-	add("verify_outgoing", "here", r.AcceptsTLS, theirCert.Outgoing)
-	add("verify_server_hostname", "here", r.AcceptsTLS, theirCert.Hostname)
+	ofTheirCert := inferred
+	if r.AcceptsTLS {
+		ofTheirCert = observed
+	}
+	add("verify_outgoing", "here", ofTheirCert, theirCert.Outgoing)
+	add("verify_server_hostname", "here", ofTheirCert, theirCert.Hostname)
 	add("verify_incoming", "here", inferred, theirCert.Incoming)
 
 	// Would their settings accept our certificate? If our CAs verify our certificate but not theirs, they probably trust another CA.

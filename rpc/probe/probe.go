@@ -1,3 +1,7 @@
+// Package probe finds out what listens at an address, which kinds of connections it accepts, and whether an agent with our TLS settings
+// could use it. "lictor tls check" and "lictor encryption verify" use it, for RPC ports and for HTTPS APIs. It plays no part in calls.
+//
+// probe.go has the order of the tests, conn.go makes the connections, and judge.go compares the findings with the settings.
 package probe
 
 import (
@@ -14,11 +18,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file has Probe, which finds out what listens at an address, which kinds of connections it accepts, and whether an agent with
-// our TLS settings could use it. client_probe_conn.go makes the connections, and client_probe_judge.go compares the findings with the
-// settings.
-
-// Config configures a Probe. Zero fields mean the defaults in the comments.
+// Config configures a probe. Zero fields mean the defaults in the comments.
 type Config struct {
 	Addr string // host:port; required
 	// TLS has the settings that the probe uses and judges. The default has no CA and no
@@ -52,7 +52,7 @@ const (
 	BehindOther   Behind = "other"   // something else, or a port that closes every connection
 )
 
-// Result is the result of a Probe. "Here" means the agent with the settings of ProbeConfig.TLS, and "there" the probed agent.
+// Result is the result of a probe. "Here" means the agent with the settings of Config.TLS, and "there" the probed agent.
 type Result struct {
 	Addr      string
 	Reachable bool // a TCP connection could be opened
@@ -122,10 +122,10 @@ type Verdict struct {
 // web server. It also tries connections that the settings of cfg.TLS would not allow, and then judges the results by those
 // settings.
 //
-// The other end logs what it refuses. Lictor's servers count the connections as probes (Counts.Probes), and do not warn about
+// The other end logs what it refuses. Lictor's servers count the connections as probes (rpc.Counts.Probes), and do not warn about
 // the refused ones. They recognize a probe by its first and last connection, which present our certificate.
 //
-// Probe returns when it has finished. If ctx ends earlier, it returns the findings so far.
+// Run returns when it has finished. If ctx ends earlier, it returns the findings so far.
 func Run(ctx context.Context, cfg Config) Result {
 	cfg.Timeout = cmp.Or(cfg.Timeout, 5*time.Second)
 	p := &prober{cfg: cfg, r: Result{Addr: cfg.Addr}}
@@ -145,7 +145,7 @@ func Run(ctx context.Context, cfg Config) Result {
 	return p.r
 }
 
-// prober has the state of one Probe.
+// prober has the state of one probe.
 type prober struct {
 	cfg   Config
 	r     Result

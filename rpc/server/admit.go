@@ -27,7 +27,7 @@ import (
 //   - At MaxPending, the new connection is admitted anyway, so that many honest agents can connect at the same moment.
 //   - At MaxConns, the new connection is refused, unless it qualifies for groupCandidates.
 //
-// The connections also count in ServerConfig.Conns, which the agent's other ports share. There, an unknown peer is treated like a caller of
+// The connections also count in Config.Conns, which the agent's other ports share. There, an unknown peer is treated like a caller of
 // the HTTP API, and members and servers displace such callers.
 
 // peerGroup classifies a connection by its peer. At Limits.MaxConns, it decides which connections a new connection may evict (see
@@ -147,7 +147,7 @@ func (s *Server) regroup(sc *serverConn) bool {
 	return victim != sc
 }
 
-// enterGroup counts a connection in ServerConfig.Conns, and then in group g. Its results are those of assignSlotLocked.
+// enterGroup counts a connection in Config.Conns, and then in group g. Its results are those of assignSlotLocked.
 func (s *Server) enterGroup(sc *serverConn, g peerGroup) (victim *serverConn, reason string) {
 	var err error
 	switch g {

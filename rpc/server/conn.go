@@ -28,19 +28,19 @@ type serverConn struct {
 	ip     netip.Addr
 	member bool      // the address belonged to a gossip member when the connection was accepted
 	group  peerGroup // its priority at the connection limit; guarded by Server.mu
-	// slot is its place in ServerConfig.Conns. It is nil in groupCandidates, and does not change after the handshake.
+	// slot is its place in Config.Conns. It is nil in groupCandidates, and does not change after the handshake.
 	slot        *connlimit.Slot
-	calls       connlimit.ConnCalls // counts the running calls of its session in ServerConfig.Calls
+	calls       connlimit.ConnCalls // counts the running calls of its session in Config.Calls
 	openStreams connlimit.ConnCalls // counts the streams of its session in Server.openStreams
 	streams     atomic.Int64        // the streams that admitStream has counted
 	// joining means that the first byte was ByteJoining, so the peer's certificate is not verified (see Peer.Joining). The
 	// handshake sets it.
 	joining bool
-	// opened is when the handshake ended, by the clock of ServerConfig.TLS. It does not change once the connection is established.
+	// opened is when the handshake ended, by the clock of Config.TLS. It does not change once the connection is established.
 	opened time.Time
 
 	gone       chan struct{}        // closed when the connection has ended
-	evicted    chan struct{}        // closed when the connection was evicted at a limit; see server_admit.go
+	evicted    chan struct{}        // closed when the connection was evicted at a limit; see admit.go
 	requested  atomic.Bool          // the peer has sent a complete request header, or its equivalent in another protocol
 	handedOver atomic.Bool          // passed to the handler of another protocol
 	isRaft     atomic.Bool          // that protocol is Raft
@@ -52,7 +52,7 @@ type serverConn struct {
 
 	mu         sync.Mutex   // guards the fields below
 	onlyPinged bool         // the peer has called only Status.Ping so far
-	counted    traffic.Kind // how the open connection is counted; kindNone if it is not
+	counted    traffic.Kind // how the open connection is counted; traffic.None if it is not
 	conn       net.Conn     // raw, or TLS over it; nil until the handshake has ended
 	session    *mux.Session // nil unless the connection carries a yamux session
 	sentGoAway bool         // see askToReconnect
@@ -164,7 +164,7 @@ func (sc *serverConn) countClosed() {
 }
 
 // noteMethod counts a dedicated connection (one without a yamux session) by the method that it calls. A connection that calls only
-// Status.Ping may belong to a Probe, and does not count as accepted.
+// Status.Ping may belong to a probe, and does not count as accepted.
 func (sc *serverConn) noteMethod(method string) {
 	if sc.joining { // a joining agent says nothing about the encryption between members
 		return

@@ -39,7 +39,7 @@ func TestClosingAConnectionDoesNotWait(t *testing.T) {
 func TestQueuedAnswerKeepsAConnectionBusy(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
 		near, far := net.Pipe()
-		session, err := mux.NewSession(t.Context(), near, mux.Config(hclog.NewNullLogger(), time.Minute), yamux.Server, nil)
+		session, err := mux.New(t.Context(), near, mux.Config(hclog.NewNullLogger(), time.Minute), yamux.Server, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

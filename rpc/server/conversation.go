@@ -29,7 +29,7 @@ type conversation struct {
 	w    *codec.Codec
 	// dedicated is true if the conversation has a connection to itself. Limits.IdleTimeout then applies.
 	dedicated bool
-	isCounted bool // the current request is counted in ServerConfig.Calls
+	isCounted bool // the current request is counted in Config.Calls
 	// request and answer are the memory that the current request and its answer have reserved in the server's Budget.
 	request, answer rpc.Reservation
 	forwarded       rpc.ForwardedReply

@@ -117,7 +117,7 @@ const raftIsForServers = "Raft is for servers of this datacenter"
 
 func (p Peer) maySpeakRaft() bool { return p.Classes()&wire.AllowServer != 0 }
 
-// handOver passes a connection to ServerConfig.Raft, Snapshot or Gossip, and returns when that handler has closed it. It calls
+// handOver passes a connection to Config.Raft, Snapshot or Gossip, and returns when that handler has closed it. It calls
 // cancelCloseOnStop, so that the connection is not closed when the context of Serve ends.
 func (s *Server) handOver(sc *serverConn, conn net.Conn, protocol byte, cancelCloseOnStop func() bool) {
 	sc.isRaft.Store(protocol == rpc.ByteRaft) // before the peer is read, so that Recheck sees the flag or this function sees the new role

@@ -16,7 +16,7 @@ const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 var errNoPreface = errors.New("no HTTP/2 preface after first byte 8 (gRPC)")
 
-// serveGRPC passes a connection to ServerConfig.GRPC, and returns when the gRPC server has closed it.
+// serveGRPC passes a connection to Config.GRPC, and returns when the gRPC server has closed it.
 //
 // serveGRPC reads the HTTP/2 preface itself, because the preface counts as the first request: until then, the handshake deadline
 // and the limit of pending connections apply. Server keeps control of the connection afterwards. It closes the connection when
@@ -58,7 +58,7 @@ type prefacedConn struct {
 	sc     *serverConn
 }
 
-// IsFromServer reports whether the peer of conn is a server of any datacenter. conn must have been passed to ServerConfig.GRPC.
+// IsFromServer reports whether the peer of conn is a server of any datacenter. conn must have been passed to Config.GRPC.
 func IsFromServer(conn net.Conn) bool {
 	c, ok := conn.(*prefacedConn)
 	return ok && c.sc.peer().isServer()

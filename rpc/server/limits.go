@@ -17,11 +17,11 @@ type Limits struct {
 	WriteTimeout      time.Duration // to write 1 MiB of a response or frame; 10s
 	DrainTimeout      time.Duration // to finish calls on a connection that Recheck refuses; 5s
 	MaxConnsPerClient int           // limits.rpc_max_conns_per_client; 100, negative means no limit
-	MaxConns          int           // all connections; what ServerConfig.Conns has room for
+	MaxConns          int           // all connections; what Config.Conns has room for
 	// MaxPending bounds the connections that have not sent a request header yet. At this limit, each address may still have four
 	// such connections. The default is 512.
 	MaxPending int
-	// The next three limits are optional, and apply in addition to ServerConfig.Calls.
+	// The next three limits are optional, and apply in addition to Config.Calls.
 	MaxStreams          int // open streams of one session; no limit
 	MaxStreamsPerClient int // open streams of all sessions from one address; no limit
 	// MaxTotalStreams bounds the open streams of all sessions. For peers that are servers, it replaces the two limits above; no limit.
@@ -30,8 +30,8 @@ type Limits struct {
 	BodyBytes       int // request body; 1 MiB
 	// ReplyBytes is limits.max_response_size: the largest reply body. Lists of keys and the replies to writes are exempt; no limit.
 	ReplyBytes int
-	// TotalMemory is the size of the budget in bytes, unless ServerConfig.Memory has one; 512 MiB. PeerMemory limits the part of one
-	// address in that budget, except for servers of this datacenter; no limit. Neither may change after NewServer.
+	// TotalMemory is the size of the budget in bytes, unless Config.Memory has one; 512 MiB. PeerMemory limits the part of one
+	// address in that budget, except for servers of this datacenter; no limit. Neither may change after New.
 	PeerMemory, TotalMemory int64
 }
 

@@ -66,7 +66,7 @@ func (p *Peer) addRolesOfAddr(roles tlsutil.Roles, trustsAddr bool) {
 	}
 }
 
-// onlyRole converts a ServerConfig.AddrRole, which may be nil, into a ServerConfig.AddrRoles.
+// onlyRole converts a Config.AddrRole, which may be nil, into a Config.AddrRoles.
 func onlyRole(roleAt func(netip.Addr) tlsutil.Role) func(netip.Addr) tlsutil.Roles {
 	return func(addr netip.Addr) tlsutil.Roles {
 		if roleAt == nil {

@@ -24,8 +24,8 @@ import (
 // Refusals that concern encryption or identity are also remembered for each peer. Server.Troubles lists them for "lictor encryption
 // status".
 //
-// Some refusals are provoked on purpose. A Probe (client_probe.go) tests that this port refuses plaintext, and TLS without a
-// certificate. The server recognizes a Probe by a connection from the same address that only calls Status.Ping, shortly before or after
+// Some refusals are provoked on purpose. A probe (see package probe) tests that this port refuses plaintext, and TLS without a
+// certificate. The server recognizes a probe by a connection from the same address that only calls Status.Ping, shortly before or after
 // the refusals.
 
 // logRefusal counts a refusal and logs it. It limits the log lines for each reason and peer.
@@ -54,7 +54,7 @@ func countRefusal(reason string) {
 }
 
 // logTLSRefusal is like logRefusal, for a reason that has to do with encryption or identity. It also remembers the reason for
-// Troubles. An expected refusal, such as one that a Probe provokes, is logged at the level Info instead of as a warning.
+// Troubles. An expected refusal, such as one that a probe provokes, is logged at the level Info instead of as a warning.
 func (s *Server) logTLSRefusal(reason string, peer net.Addr, msg string, d tlsutil.Diagnosis, args ...any) {
 	ip := addrIP(peer)
 	name := s.cfg.NameOf(ip)
@@ -99,7 +99,7 @@ func (s *Server) logDiagnosis(reason string, peer net.Addr, name, msg string, d 
 }
 
 // countProbe counts a connection that only called Status.Ping. verified says whether the peer has presented a valid
-// certificate. Such a ping shows that recent refusals of the same address were part of a Probe, and countProbe then logs that.
+// certificate. Such a ping shows that recent refusals of the same address were part of a probe, and countProbe then logs that.
 func (s *Server) countProbe(peer net.Addr, verified bool) {
 	ip := addrIP(peer)
 	if n := s.counters.CountProbe(ip, verified); n > 0 && s.mayLog("probe", ip) {

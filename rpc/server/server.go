@@ -33,7 +33,7 @@ type Config struct {
 	Memory *rpc.Budget
 	// Conns and Calls count the connections and the streams together with those of an agent's other ports. If Conns is nil, only
 	// Limits.MaxConns applies, with a default of 32768. If Calls is nil, there is room for 65536 streams, or for Limits.MaxTotalStreams if
-	// that is set when NewServer is called.
+	// that is set when New is called.
 	Conns *connlimit.Conns
 	Calls *connlimit.Calls
 	// OnLimit learns of each refusal by a limit. It may be nil.
@@ -118,7 +118,7 @@ func New(cfg Config) (*Server, error) {
 		cfg.NameOf = func(netip.Addr) string { return "" }
 	}
 	s := &Server{
-		cfg: cfg, log: cfg.Log, counters: traffic.NewCounters("in", cfg.NameOf),
+		cfg: cfg, log: cfg.Log, counters: traffic.New("in", cfg.NameOf),
 		listeners: map[net.Listener]struct{}{},
 	}
 	s.initCounts()

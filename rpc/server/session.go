@@ -14,13 +14,13 @@ import (
 	"lictor/rpc/internal/mux"
 )
 
-// This file serves yamux sessions. server_streams.go limits their streams.
+// This file serves yamux sessions. streams.go limits their streams.
 
 // serveSession serves the streams of a session. Each admitted stream gets a goroutine, so a silent stream does not delay the others.
 func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn) error {
 	l := s.limits()
 	sessionConn := newBackpressureConn(ctx, s, sc, conn)
-	session, err := mux.NewSession(ctx, sessionConn, mux.Config(s.log, l.WriteTimeout), yamux.Server, nil)
+	session, err := mux.New(ctx, sessionConn, mux.Config(s.log, l.WriteTimeout), yamux.Server, nil)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file counts the running calls of yamux sessions in ServerConfig.Calls, and limits their streams. A call that finds no room is
+// This file counts the running calls of yamux sessions in Config.Calls, and limits their streams. A call that finds no room is
 // answered with wire.ErrBusy, so its caller knows that it has not run, and may try another server.
 
 // streamsPerCall is how many streams may be open for each call that there is room for. Agents keep the streams of a burst for their next

@@ -29,7 +29,7 @@ type Row struct {
 	Body int
 }
 
-// Table maps "Service.Method" to its row. NewServer refuses a row that permits no callers.
+// Table maps "Service.Method" to its row. New refuses a row that permits no callers.
 type Table map[string]Row
 
 // check returns an error for the first invalid row of the table.

@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/rpc"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 )
 
 // A client pings a server that has been silent for pingAfter, and closes the connection if no answer comes within pingTimeout.
@@ -38,8 +38,8 @@ type Client struct {
 	current *generation
 }
 
-// Dial opens a connection to t for the given protocol byte, as (*rpc.Pool).Dial does.
-type Dial func(ctx context.Context, t rpcclient.Target, protocol byte) (net.Conn, error)
+// Dial opens a connection to t for the given protocol byte, as client.Pool.Dial does.
+type Dial func(ctx context.Context, t client.Target, protocol byte) (net.Conn, error)
 
 // generation holds the connections that are made between two calls of Reset.
 type generation struct {
@@ -68,7 +68,7 @@ func (c *Client) newGeneration() *generation {
 		MaxConnsPerHost: 1, // or each stream that finds no connection would dial its own
 		HTTP2:           &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingTimeout},
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
-			t, ok := ctx.Value(targetKey{}).(rpcclient.Target)
+			t, ok := ctx.Value(targetKey{}).(client.Target)
 			if !ok {
 				return nil, fmt.Errorf("subscribe: nobody asked for a connection to %s", addr)
 			}
@@ -126,7 +126,7 @@ type Stream struct {
 }
 
 // Subscribe opens a stream to t. The stream ends when ctx ends. The caller closes it.
-func (c *Client) Subscribe(ctx context.Context, t rpcclient.Target, r *Request) (*Stream, error) {
+func (c *Client) Subscribe(ctx context.Context, t client.Target, r *Request) (*Stream, error) {
 	c.mu.Lock()
 	g := c.current
 	c.mu.Unlock()

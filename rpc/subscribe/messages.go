@@ -14,7 +14,7 @@ import (
 
 func requestFields(f *fields, r *Request) {
 	integer(f, 1, &r.Topic)
-	if !f.encoding() { // older clients send Key and Peer at the top level, not in field 10
+	if !f.encoding() { // clients of older Consul releases send Key and Peer at the top level, not in field 10
 		f.text(2, &r.Key)
 		f.text(8, &r.Peer)
 	}

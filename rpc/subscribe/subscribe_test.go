@@ -29,7 +29,7 @@ func unframe(t testing.TB, framed []byte) []byte {
 	return b
 }
 
-// Agents of another make send this (the bytes were seen on the wire), and older ones
+// Consul's agents send this (the bytes were seen on the wire), and those of its older releases
 // name the service in another field.
 func TestRequestsOfOtherMakes(t *testing.T) {
 	want := &subscribe.Request{Topic: subscribe.ServiceHealth, Key: "x", Datacenter: "dc1"}

@@ -19,7 +19,7 @@ const (
 	// other class, whatever certificate the caller has.
 	AllowJoining
 	// AllowUnasked means callers that need not prove their role under the current settings. For example, verify_incoming is off
-	// and gossip accepts plaintext, so any host could become a member (see rpc.Peer.Unasked). Such a caller normally gets the
+	// and gossip accepts plaintext, so any host could become a member (see rpcserver.Peer.Unasked). Such a caller normally gets the
 	// role of the gossip member at its address. This class also admits an agent whose address gossip does not know, because the
 	// agent calls through NAT or from a second address.
 	AllowUnasked

@@ -33,13 +33,13 @@ var table = []subject{
 			above: "413",
 			figures: []figure{
 				size("agent/server.minBody").stores((*cluster).largeCalls),
-				count("rpc.maxElements").storesNothing((*cluster).elementsOfCalls),
+				count("rpc/internal/codec.maxElements").storesNothing((*cluster).elementsOfCalls),
 			},
 		},
 		{
 			id:   limit.CallSize,
 			name: "cluster management request, or login", limit: "%s", above: "413",
-			figures: []figure{size("rpc.ShortBody").storesNothing((*cluster).shortCalls)},
+			figures: []figure{size("rpc/server.ShortBody").storesNothing((*cluster).shortCalls)},
 		},
 		{
 			id:    limit.ResponseSize,
@@ -54,7 +54,7 @@ var table = []subject{
 		{
 			id:   limit.LargeResponses,
 			name: "concurrent server responses", limit: "large ones share `limits.max_response_size`",
-			above: "429, after 8 seconds", testedBy: []string{"rpc/server_reply_test.go:TestLargeRepliesTakeTurns"},
+			above: "429, after 8 seconds", testedBy: []string{"rpc/server/reply_test.go:TestLargeRepliesTakeTurns"},
 		},
 		{
 			id:   limit.HTTPConnsPerClient,
@@ -83,7 +83,7 @@ var table = []subject{
 			name: "memory for requests and responses", limit: "[see below](#memory)", above: "429, after up to 30 seconds",
 			testedBy: []string{
 				"agent/httpapi/turns_test.go:TestLargeRequestsTakeTurns", "rpc/budget_test.go:TestLevelsOfTheBudget",
-				"rpc/server_reply_test.go:TestRepliesWaitForMemory",
+				"rpc/server/reply_test.go:TestRepliesWaitForMemory",
 			},
 		},
 	}},
@@ -99,14 +99,14 @@ var table = []subject{
 			id:   limit.Calls,
 			name: "calls that share a connection: RPC, and HTTP/2", limit: "while memory is short, about 10,900 per GiB", above: "429",
 			alsoCovers: []string{"agent/httpapi/listener.maxRefusals"},
-			testedBy:   []string{"rpc/server_streams_test.go:TestWhenCallsRunShort", "agent/httpapi/connections_test.go:TestRoomForBlockingQueries"},
+			testedBy:   []string{"rpc/server/streams_test.go:TestWhenCallsRunShort", "agent/httpapi/connections_test.go:TestRoomForBlockingQueries"},
 		},
 		{
 			id:   limit.RPCPendingConns,
 			name: "RPC connections without a request yet", limit: "%s, or %s for each address if that is more",
 			above:   "the address with the most loses its oldest",
-			figures: []figure{literal(512), count("rpc.protectedPending")}, alsoCovers: []string{"rpc.maxCandidates"},
-			testedBy: []string{"rpc/server_admit_test.go:TestSilentConnectionsMakeRoom", "test/hostile/inputs_test.go:TestConnectionCaps"},
+			figures: []figure{literal(512), count("rpc/server.protectedPending")}, alsoCovers: []string{"rpc/server.maxCandidates"},
+			testedBy: []string{"rpc/server/admit_test.go:TestSilentConnectionsMakeRoom", "test/hostile/inputs_test.go:TestConnectionCaps"},
 		},
 		{
 			id:   limit.GossipStreams,
@@ -153,30 +153,30 @@ var table = []subject{
 		{
 			id:   limit.RPCHandshakeTimeout,
 			name: "RPC handshake and first request", limit: "5 seconds (`limits.rpc_handshake_timeout`)", above: "closed",
-			testedBy: []string{"rpc/server_streams_test.go:TestTimeoutsAreReported"},
+			testedBy: []string{"rpc/server/streams_test.go:TestTimeoutsAreReported"},
 		},
 		{
 			id:   limit.RPCHandshakes,
 			name: "RPC handshake that waits for a processor", limit: "%s seconds", above: "closed, and the agent tries again",
-			figures:  []figure{in(time.Second, "rpc.maxPermitWait")},
-			testedBy: []string{"rpc/server_admit_groups_test.go:TestAHandshakeGivesUpItsWait"},
+			figures:  []figure{in(time.Second, "rpc/server.maxPermitWait")},
+			testedBy: []string{"rpc/server/admit_groups_test.go:TestAHandshakeGivesUpItsWait"},
 		},
 		{
 			id:   limit.RPCStall,
 			name: "sending an RPC request, or reading 1 MiB of a response", limit: "10 seconds", above: "closed",
-			testedBy: []string{"rpc/server_streams_test.go:TestTimeoutsAreReported"},
+			testedBy: []string{"rpc/server/streams_test.go:TestTimeoutsAreReported"},
 		},
 		{
 			id:   limit.RPCStall,
 			name: "unread requests, or unclosed streams, of an RPC connection", limit: "%s, or %s streams, for 10 seconds", above: "closed",
-			figures: []figure{size("rpc.maxUnread"), count("rpc.maxUncountedStreams")},
+			figures: []figure{size("rpc/server.maxUnread"), count("rpc/server.maxUncountedStreams")},
 			testedBy: []string{
-				"rpc/server_budget_test.go:TestRequestsThatNobodyReads", "rpc/server_streams_test.go:TestStreamsThatThePeerDoesNotClose",
+				"rpc/server/memory_test.go:TestRequestsThatNobodyReads", "rpc/server/streams_test.go:TestStreamsThatThePeerDoesNotClose",
 			},
 		},
 		{
 			name: "idle RPC connection that carries one call at a time", limit: "60 seconds", above: "closed",
-			testedBy: []string{"rpc/server_streams_test.go:TestTimeoutsAreReported"},
+			testedBy: []string{"rpc/server/streams_test.go:TestTimeoutsAreReported"},
 		},
 	}},
 
@@ -287,7 +287,7 @@ var table = []subject{
 		{
 			id:   limit.Nesting,
 			name: "nesting in JSON, HCL, filters and regular expressions", limit: "%s levels", above: "refused",
-			figures: []figure{count("rpc/wire/parselimit.MaxDepth", "rpc.maxDepth").storesNothing((*cluster).nesting)},
+			figures: []figure{count("rpc/wire/parselimit.MaxDepth", "rpc/internal/codec.MaxDepth").storesNothing((*cluster).nesting)},
 		},
 	}},
 
@@ -515,8 +515,8 @@ var table = []subject{
 		},
 		{
 			name: "silence of a server", limit: "%s second", above: "calls move to another server",
-			figures:  []figure{in(time.Second, "rpc.silentAfter")},
-			testedBy: []string{"rpc/silencetest/silence_test.go:TestEveryWaitLeavesASilentServer"},
+			figures:  []figure{in(time.Second, "rpc/client.silentAfter")},
+			testedBy: []string{"rpc/client/silencetest/silence_test.go:TestEveryWaitLeavesASilentServer"},
 		},
 		{
 			name: "silence of a datacenter in a prepared query", limit: "1 second, and 7 for all", above: "the next datacenter is asked too",

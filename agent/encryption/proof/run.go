@@ -58,7 +58,7 @@ type Config struct {
 	// received the report. There are several reports if it is not clear which one is the member's. Reports that come with an error
 	// are only used for their inventory (the list of keys, certificates and listeners). If Says is nil, no member is strict.
 	Says func(context.Context, gossip.Member) ([]wire.EncryptionReport, error)
-	// Probe probes a TCP port. Nil means rpc.Probe.
+	// Probe probes a TCP port. Nil means rpcprobe.Run.
 	Probe func(context.Context, rpcprobe.Config) rpcprobe.Result
 }
 

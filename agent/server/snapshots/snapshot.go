@@ -128,7 +128,7 @@ const (
 // HTTP API, and operators.
 const snapshotAccess = wire.AllowClient | wire.AllowCLI | wire.AllowServer | wire.AllowRemoteServer
 
-// Serve serves one exchange and then closes conn. It is for rpc.ServerConfig.Snapshot.
+// Serve serves one exchange and then closes conn. It is for rpcserver.Config.Snapshot.
 func (s *Snapshots) Serve(conn net.Conn, peer rpcserver.Peer) {
 	s.serving.RLock()
 	defer s.serving.RUnlock()

@@ -8,7 +8,7 @@ import (
 
 	"lictor/internal/sleep"
 	"lictor/rpc"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -39,7 +39,7 @@ func newBlockingQuery(req wire.ReadRequest) (wire.ReadRequest, blockingQuery) {
 	o := req.Options()
 	o.StartWait(o.MaxQueryTime)
 	o.LeaveAfter = minLeaveAfter
-	return req, blockingQuery{options: o, waitEnd: cmp.Or(o.WaitEnd, time.Now().Add(rpcclient.LongestQuery))}
+	return req, blockingQuery{options: o, waitEnd: cmp.Or(o.WaitEnd, time.Now().Add(client.LongestQuery))}
 }
 
 // beginOutage gives the query a new hold timeout to find a leader.

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/rpc"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -29,19 +29,19 @@ type CallOptions struct {
 // Call calls method on a server. If only the leader can answer, Call asks the leader first, provided that the leader is known
 // and the cluster is not too large. Other servers forward the call to the leader.
 //
-// Call tries other servers if the call was not sent or is repeatable (see wire.Methods and WriteID). If there is no leader, or the server
-// does not know this agent (see HasNoRole), it waits and retries until the hold timeout has passed. It tries each known server once, even
-// after that. If no server accepts a connection, waitsForServers decides whether Call waits. client_failover.go says what happens if a
+// Call tries other servers if the call was not sent or is repeatable (see wire.Methods and rpc.WriteID). If there is no leader, or the server
+// does not know this agent (see rpc.HasNoRole), it waits and retries until the hold timeout has passed. It tries each known server once, even
+// after that. If no server accepts a connection, waitsForServers decides whether Call waits. slowserver.go says what happens if a
 // server goes silent.
 func (r *Router) Call(ctx context.Context, method string, args, reply any, o CallOptions) error {
 	dc := cmp.Or(o.Datacenter, r.local)
 	if method == wire.MethodStatusWriteMark {
-		return r.callForMark(ctx, dc, rpcclient.NewRequest(ctx, method, args, reply))
+		return r.callForMark(ctx, dc, client.NewRequest(ctx, method, args, reply))
 	}
 	if err := r.checkRateLimit(); err != nil {
 		return err
 	}
-	req := rpcclient.NewRequest(ctx, method, args, reply)
+	req := client.NewRequest(ctx, method, args, reply)
 	if o.FailFast {
 		return r.callFailFast(ctx, dc, req)
 	}
@@ -49,14 +49,14 @@ func (r *Router) Call(ctx context.Context, method string, args, reply any, o Cal
 }
 
 // CallServer calls method once on the server of dc at addr. The caller decides whether to
-// repeat a failed call (see NotSent). The rate limit does not apply, because servers use
+// repeat a failed call (see rpc.NotSent). The rate limit does not apply, because servers use
 // CallServer to forward calls that were already admitted.
 func (r *Router) CallServer(ctx context.Context, dc, addr, method string, args, reply any) error {
 	return r.pool.Call(ctx, r.target(dc, addr), method, args, reply)
 }
 
 // CallVerified is like CallServer, but makes the call over a new connection on which both ends show their certificates (see
-// Pool.CallVerified).
+// client.Pool.CallVerified).
 func (r *Router) CallVerified(ctx context.Context, dc, addr, method string, args, reply any) error {
 	return r.pool.CallVerified(ctx, r.target(dc, addr), method, args, reply)
 }
@@ -67,19 +67,19 @@ func (r *Router) Dial(ctx context.Context, dc, addr string, protocol byte) (net.
 }
 
 // target returns the server of dc at addr. An unknown server gets its address as its name.
-func (r *Router) target(dc, addr string) rpcclient.Target {
+func (r *Router) target(dc, addr string) client.Target {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.targetLocked(dc, addr)
 }
 
-func (r *Router) targetLocked(dc, addr string) rpcclient.Target {
+func (r *Router) targetLocked(dc, addr string) client.Target {
 	for _, t := range r.servers[dc] {
 		if t.Addr == addr {
 			return t
 		}
 	}
-	return rpcclient.Target{Addr: addr, Datacenter: dc, Name: addr}
+	return client.Target{Addr: addr, Datacenter: dc, Name: addr}
 }
 
 // checkRateLimit counts a call. It returns wire.ErrRateLimited if this agent has reached its own rate limit.
@@ -106,9 +106,8 @@ func (r *Router) unansweredError(dc string, err error) error {
 const failFastTimeout = 2 * time.Second
 
 // callFailFast pings all servers of dc, and calls method once, on the server that answers first.
-func (r *Router) callFailFast(ctx context.Context, dc string, req rpcclient.Request) error {
-	const leaderFirst = false
-	if _, _, err := r.pick(dc, leaderFirst); err != nil { // only for the error if dc has no servers
+func (r *Router) callFailFast(ctx context.Context, dc string, req client.Request) error {
+	if _, _, err := r.pick(dc); err != nil { // only for the error if dc has no servers
 		return err
 	}
 	search, cancel := context.WithTimeout(ctx, failFastTimeout)
@@ -121,6 +120,6 @@ func (r *Router) callFailFast(ctx context.Context, dc string, req rpcclient.Requ
 }
 
 // ping calls Status.Ping on t, for a race.
-func (r *Router) ping(ctx context.Context, t rpcclient.Target) (struct{}, error) {
+func (r *Router) ping(ctx context.Context, t client.Target) (struct{}, error) {
 	return struct{}{}, r.pool.Call(ctx, t, wire.MethodStatusPing, struct{}{}, nil)
 }

@@ -7,33 +7,42 @@ import (
 	"time"
 
 	"lictor/internal/sleep"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
 // This file chooses the server for a call. It keeps the order of each list of servers, and changes it from time to time.
 
-// pick returns the server of dc to call next, and how many servers dc has. Normally it picks the first server of the list. With
-// leaderFirst it picks the leader, if the leader is known and not silent, because a follower would only forward the call. In a large cluster
-// it does not: after an election, the leader would have to do the handshakes of all agents at once.
-func (r *Router) pick(dc string, leaderFirst bool) (rpcclient.Target, int, error) {
-	// opts.Nodes must not be called before the first server is known, nor with the lock held.
-	leader, known := r.Leader()
-	leaderFirst = leaderFirst && dc == r.local && known && leader.Name != "" && r.opts.Nodes() <= rpcclient.MaxSmallCluster && !r.pool.IsSilent(leader)
+// pick returns the server in use of dc, and how many servers dc has.
+func (r *Router) pick(dc string) (client.Target, int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	list, hadServers := r.servers[dc]
 	switch {
-	case leaderFirst && slices.Contains(list, leader):
-		return leader, len(list), nil
 	case len(list) > 0:
 		return list[0], len(list), nil
 	case dc == r.local:
-		return rpcclient.Target{}, 0, wire.ErrNoServers
+		return client.Target{}, 0, wire.ErrNoServers
 	case hadServers:
-		return rpcclient.Target{}, 0, wire.ErrRemoteDCUnreachable
+		return client.Target{}, 0, wire.ErrRemoteDCUnreachable
 	}
-	return rpcclient.Target{}, 0, wire.ErrNoPath
+	return client.Target{}, 0, wire.ErrNoPath
+}
+
+// pickLeader is like pick, but returns the leader if that is known and not silent, because a follower would only forward the call. In a
+// large cluster it does not: after an election, the leader would have to do the handshakes of all agents at once.
+func (r *Router) pickLeader(dc string) (client.Target, int, error) {
+	// opts.Nodes must not be called before the first server is known, nor with the lock held.
+	leader, known := r.Leader()
+	if dc == r.local && known && leader.Name != "" && r.opts.Nodes() <= client.MaxSmallCluster && !r.pool.IsSilent(leader) {
+		r.mu.Lock()
+		isListed, numServers := slices.Contains(r.servers[dc], leader), len(r.servers[dc])
+		r.mu.Unlock()
+		if isListed {
+			return leader, numServers, nil
+		}
+	}
+	return r.pick(dc)
 }
 
 // Avoid makes the router prefer all other servers of dc to the server with this name. Its session takes no new calls, so that no saved
@@ -48,7 +57,7 @@ func (r *Router) Avoid(dc, name string) {
 }
 
 // prefer moves t to the front of the list of dc, so that calls go to t. It does nothing if t is not in the list.
-func (r *Router) prefer(dc string, t rpcclient.Target) {
+func (r *Router) prefer(dc string, t client.Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if list, known := r.servers[dc]; known {
@@ -57,16 +66,16 @@ func (r *Router) prefer(dc string, t rpcclient.Target) {
 }
 
 // withFirst returns list with t at its front, if it contains t. It does not change list.
-func withFirst(list []rpcclient.Target, t rpcclient.Target) []rpcclient.Target {
+func withFirst(list []client.Target, t client.Target) []client.Target {
 	if i := slices.Index(list, t); i > 0 {
-		return slices.Concat([]rpcclient.Target{t}, list[:i], list[i+1:])
+		return slices.Concat([]client.Target{t}, list[:i], list[i+1:])
 	}
 	return list
 }
 
 // demote moves a server to the end of its list, usually because it did not answer. If the server was the presumed leader, it
 // is not preferred until SetLeader names it again.
-func (r *Router) demote(dc string, t rpcclient.Target) {
+func (r *Router) demote(dc string, t client.Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	list := r.servers[dc]

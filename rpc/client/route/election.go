@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -40,13 +40,13 @@ func (r *Router) FindLeader(ctx context.Context, s LeaderSearch) (addr string) {
 		}
 	}
 	countLeaderless(s.CutOff)
-	var servers []rpcclient.Target
+	var servers []client.Target
 	for _, addr := range s.Ask { // gossip can have two names for one address, which must count once
 		if t := r.target(s.Datacenter, addr); addr != s.CutOff && !slices.Contains(servers, t) {
 			servers = append(servers, t)
 		}
 	}
-	found, _, err := race(ctx, servers, 0, func(ctx context.Context, t rpcclient.Target) (leader string, err error) {
+	found, _, err := race(ctx, servers, 0, func(ctx context.Context, t client.Target) (leader string, err error) {
 		if err := r.pool.Call(ctx, t, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: s.Datacenter}, &leader); err != nil {
 			return "", err
 		}
@@ -86,7 +86,7 @@ func CutOffError(kind wire.Error, voters []string) error {
 	return fmt.Errorf("%w%s%s", kind, votersPrefix, strings.Join(voters, " "))
 }
 
-// votersIn returns the voters of a CutOffError. Servers of older releases name none.
+// votersIn returns the voters of a CutOffError.
 func votersIn(err error) []string {
 	_, voters, _ := strings.Cut(err.Error(), votersPrefix)
 	return strings.Fields(voters)

@@ -5,15 +5,15 @@ import (
 	"sync"
 	"time"
 
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
 // race asks servers in their order, and returns the first answer with its server. It asks the next server after stagger, or as soon as
 // a call fails. If all calls fail, it returns the last error. It cancels the calls that have lost, and waits until they have returned.
-func race[T any](ctx context.Context, servers []rpcclient.Target, stagger time.Duration, ask func(context.Context, rpcclient.Target) (T, error)) (rpcclient.Target, T, error) {
+func race[T any](ctx context.Context, servers []client.Target, stagger time.Duration, ask func(context.Context, client.Target) (T, error)) (client.Target, T, error) {
 	type result struct {
-		server rpcclient.Target
+		server client.Target
 		answer T
 		err    error
 	}
@@ -46,5 +46,5 @@ func race[T any](ctx context.Context, servers []rpcclient.Target, stagger time.D
 			}
 		}
 	}
-	return rpcclient.Target{}, last.answer, last.err
+	return client.Target{}, last.answer, last.err
 }

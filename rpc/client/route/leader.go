@@ -8,7 +8,7 @@ import (
 
 	"lictor/internal/sleep"
 	"lictor/rpc"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -63,19 +63,19 @@ func (r *Router) noteLeader(dc, addr string) {
 }
 
 // Leader returns the presumed leader of the local datacenter, if it is among the servers.
-func (r *Router) Leader() (_ rpcclient.Target, known bool) {
+func (r *Router) Leader() (_ client.Target, known bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.leaderLocked()
 }
 
-func (r *Router) leaderLocked() (_ rpcclient.Target, known bool) {
+func (r *Router) leaderLocked() (_ client.Target, known bool) {
 	for _, t := range r.servers[r.local] {
 		if t.Name == r.leader {
 			return t, true
 		}
 	}
-	return rpcclient.Target{}, false
+	return client.Target{}, false
 }
 
 // requestLeaderQuery makes Run ask a server for the leader.
@@ -90,7 +90,7 @@ func (r *Router) requestLeaderQuery() {
 // If the leader is marked as silent, askLeader also calls the leader, and makes Run repeat that until the leader answers.
 func (r *Router) askLeader(ctx context.Context) (done bool) {
 	list := r.Servers(r.local)
-	if !r.opts.FollowLeader || len(list) < 2 || r.opts.Nodes() > rpcclient.MaxSmallCluster {
+	if !r.opts.FollowLeader || len(list) < 2 || r.opts.Nodes() > client.MaxSmallCluster {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
@@ -100,7 +100,7 @@ func (r *Router) askLeader(ctx context.Context) (done bool) {
 		r.demote(r.local, list[0])
 		return false
 	}
-	i := slices.IndexFunc(list, func(t rpcclient.Target) bool { return t.Addr == addr })
+	i := slices.IndexFunc(list, func(t client.Target) bool { return t.Addr == addr })
 	if i < 0 {
 		// Either there is no leader, or gossip does not know the leader yet. In the second case, SetServers causes the next query.
 		return addr != ""
@@ -117,8 +117,8 @@ func (r *Router) askLeader(ctx context.Context) (done bool) {
 }
 
 // queryLeader returns the address of the leader as t knows it, or "". It returns an error if t does not answer, or is stopping.
-func (r *Router) queryLeader(ctx context.Context, t rpcclient.Target) (addr string, err error) {
-	req := rpcclient.NewRequest(ctx, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr)
+func (r *Router) queryLeader(ctx context.Context, t client.Target) (addr string, err error) {
+	req := client.NewRequest(ctx, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr)
 	req.TestsConn = true
 	err = r.pool.Do(ctx, t, req)
 	if rpc.IsRemote(err) && !errors.Is(err, wire.ErrStopping) {
@@ -130,7 +130,7 @@ func (r *Router) queryLeader(ctx context.Context, t rpcclient.Target) (addr stri
 // learnRemoteLeader asks t for the leader of its datacenter, in the background and at most once in remoteLeaderInterval. Gossip
 // does not announce remote leaders. The router must know the leader to notice that a write waits for a server that has been
 // replaced.
-func (r *Router) learnRemoteLeader(t rpcclient.Target) {
+func (r *Router) learnRemoteLeader(t client.Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.remoteLeaderAskedAt[t.Datacenter]) < remoteLeaderInterval {

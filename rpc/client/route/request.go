@@ -3,7 +3,7 @@ package route
 import (
 	"time"
 
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -31,7 +31,7 @@ const minOverdue = 100 * time.Millisecond
 
 // overdue reports whether a server of dc should have answered a request within the elapsed time. It allows for the time
 // that a blocking query may wait. It returns false if the server only forwards the request.
-func overdue(dc string, req rpcclient.Request, elapsed time.Duration) bool {
+func overdue(dc string, req client.Request, elapsed time.Duration) bool {
 	if elapsed < minOverdue || isForwarded(dc, req.Args) {
 		return false
 	}
@@ -41,7 +41,7 @@ func overdue(dc string, req rpcclient.Request, elapsed time.Duration) bool {
 // waitsForServers reports whether a call is retried although no server of dc accepts a connection. The servers of the local
 // datacenter may be restarting, so calls wait for them, except reads that any server can answer at once. No call waits for
 // another datacenter: a prepared query, for example, can fail over to the next datacenter.
-func (r *Router) waitsForServers(dc string, req rpcclient.Request) bool {
+func (r *Router) waitsForServers(dc string, req client.Request) bool {
 	if dc != r.local {
 		return false
 	}

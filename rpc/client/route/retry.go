@@ -10,16 +10,16 @@ import (
 
 	"lictor/internal/sleep"
 	"lictor/rpc"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/internal/socket"
 	"lictor/rpc/wire"
 )
 
-// This file has the retry loop of Router.Call. client_retry_policy.go decides what follows a failed attempt.
+// This file has the retry loop of Router.Call. retry_policy.go decides what follows a failed attempt.
 
 // routedCall is a call for which the router chooses the servers. One goroutine owns it.
 type routedCall struct {
-	rpcclient.Request
+	client.Request
 	router *Router
 	dc     string
 	// waitsForServers means that the call is retried although no server accepts a connection.
@@ -35,21 +35,21 @@ type round struct {
 	pause        time.Duration // the last one, without its jitter
 	demotions    int
 	moves        int
-	skipsLeader  bool               // after a failure, the leader is not preferred
-	down         []rpcclient.Target // the servers that have accepted no connection
-	unknownSince time.Time          // since when all attempts were refused as those of an unknown caller
+	skipsLeader  bool            // after a failure, the leader is not preferred
+	down         []client.Target // the servers that have accepted no connection
+	unknownSince time.Time       // since when all attempts were refused as those of an unknown caller
 }
 
 // attempt is one iteration of the retry loop.
 type attempt struct {
 	begun      time.Time
-	server     rpcclient.Target // zero if there is none
+	server     client.Target // zero if there is none
 	numServers int
 	err        error
 }
 
 // callWithRetries calls one server of dc after another, until one answers or the policy ends the call.
-func (r *Router) callWithRetries(ctx context.Context, dc string, req rpcclient.Request) error {
+func (r *Router) callWithRetries(ctx context.Context, dc string, req client.Request) error {
 	req.CanFailOver = true
 	c := routedCall{Request: req, router: r, dc: dc, waitsForServers: r.waitsForServers(dc, req), round: r.newRound()}
 	if req.IsBlocking() {
@@ -62,11 +62,11 @@ func (r *Router) callWithRetries(ctx context.Context, dc string, req rpcclient.R
 			return nil
 		}
 		next, demote := c.describe(ctx, a).nextStep()
-		if a.server != (rpcclient.Target{}) && next != introduce {
+		if a.server != (client.Target{}) && next != introduce {
 			attempts.Failed(a.err)
 			c.unknownSince = time.Time{} // the next connection may need an introduction of its own
 		}
-		if a.server != (rpcclient.Target{}) && demote {
+		if a.server != (client.Target{}) && demote {
 			r.demote(dc, a.server)
 			c.demotions++
 			c.skipsLeader = true
@@ -88,11 +88,15 @@ func (r *Router) newRound() round {
 // try picks a server and sends the call.
 func (c *routedCall) try(ctx context.Context) attempt {
 	r, a := c.router, attempt{begun: time.Now()}
-	a.server, a.numServers, a.err = r.pick(c.dc, !c.skipsLeader && wantsLeader(c.dc, c.Method, c.Args))
+	if !c.skipsLeader && wantsLeader(c.dc, c.Method, c.Args) {
+		a.server, a.numServers, a.err = r.pickLeader(c.dc)
+	} else {
+		a.server, a.numServers, a.err = r.pick(c.dc)
+	}
 	if a.err != nil {
 		return a
 	}
-	// Only client agents adapt to a large cluster (see client_largecluster.go). Servers are too few to need that.
+	// Only client agents adapt to a large cluster (see client/largecluster.go). Servers are too few to need that.
 	if isClientAgent := r.opts.FollowLeader; isClientAgent {
 		r.pool.SetClusterSize(r.opts.Nodes())
 	}

@@ -4,12 +4,12 @@ import (
 	"errors"
 
 	"lictor/rpc"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
 // This file is the retry policy of Router.Call. It reads no clock and changes nothing: classify names the failure of an attempt, and
-// retryPolicy has the next step. The loop in client_retry.go takes that step.
+// retryPolicy has the next step. The loop in retry.go takes that step.
 
 // failure is the way in which an attempt has failed.
 type failure int
@@ -92,7 +92,7 @@ var retryPolicy = [numFailures]retryRule{
 // failedAttempt has all that the policy knows about an attempt and its call.
 type failedAttempt struct {
 	err        error
-	repeatable bool // see Traits
+	repeatable bool // see client.Traits
 	waited     bool // see retryRule
 	isLookup   bool // see rpc.IsTokenLookup
 	cancelled  bool // the caller's context has ended
@@ -118,7 +118,7 @@ func (a failedAttempt) nextStep() (_ step, demote bool) {
 }
 
 func (a failedAttempt) classify() failure {
-	wasMoved := errors.Is(a.err, rpcclient.ErrSilentServer) && a.moves < maxMoves
+	wasMoved := errors.Is(a.err, client.ErrSilentServer) && a.moves < maxMoves
 	switch {
 	case a.err == wire.ErrNoPath: // from Router.pick; a server's answer with the same text is a RemoteError
 		return noPath

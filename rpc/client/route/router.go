@@ -13,7 +13,7 @@ import (
 
 	"lictor/internal/flight"
 	"lictor/internal/sleep"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 )
 
 // Options configures a Router. Zero fields mean the defaults in the comments.
@@ -28,25 +28,25 @@ type Options struct {
 	// FollowLeader makes Run ask the servers of the local datacenter who the leader is, unless the cluster is large.
 	FollowLeader bool
 	// Gossip lets a client agent of a large cluster find out without a handshake whether a server is worth one. It may be nil.
-	Gossip rpcclient.Pinger
+	Gossip client.Pinger
 }
 
 // Router knows the servers of every datacenter and picks one for each call. Its methods
 // may be called from any goroutine.
 type Router struct {
 	local             string // the name of this agent's datacenter
-	pool              *rpcclient.Pool
+	pool              *client.Pool
 	opts              Options
 	limit             *rate.Limiter
 	leaderQueryWanted chan struct{} // tells Run to ask a server for the leader
 	// searches lets all blocking queries that leave one server share one search for another server.
-	searches       flight.Group[rpcclient.Target, string]
+	searches       flight.Group[client.Target, string]
 	serverAppeared sleep.Signal // raised when a list gets a new server, or a silent connection answers
 
 	mu sync.Mutex // guards the fields below
 	// servers has the servers by datacenter. Calls go to the first server of each list: the "server in use". A datacenter that has lost all its
 	// servers has an empty list. Calls to it fail with wire.ErrRemoteDCUnreachable instead of wire.ErrNoPath.
-	servers map[string][]rpcclient.Target
+	servers map[string][]client.Target
 	// leader is the name of the presumed leader of the local datacenter, or "". The name may be wrong, or missing from the list.
 	leader string
 	// lastLeaders has the address of the last known leader, by datacenter. It stays when the leader fails.
@@ -59,7 +59,7 @@ type Router struct {
 
 // New returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
 // tells it when a server stops answering. So a pool should have only one router.
-func New(localDC string, pool *rpcclient.Pool, o Options) *Router {
+func New(localDC string, pool *client.Pool, o Options) *Router {
 	o.HoldTimeout = cmp.Or(o.HoldTimeout, 7*time.Second)
 	o.Burst = cmp.Or(o.Burst, 1000)
 	o.Rebalance = cmp.Or(o.Rebalance, 2*time.Minute)
@@ -68,7 +68,7 @@ func New(localDC string, pool *rpcclient.Pool, o Options) *Router {
 	}
 	r := &Router{
 		local: localDC, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
-		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]rpcclient.Target{},
+		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]client.Target{},
 		lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{}, leaderlessAt: map[string]time.Time{},
 	}
 	if pool != nil {
@@ -84,7 +84,7 @@ func rateLimit(perSecond float64) rate.Limit {
 	return rate.Limit(perSecond)
 }
 
-// SetRate replaces RouterOptions.Rate and Burst.
+// SetRate replaces Options.Rate and Burst.
 func (r *Router) SetRate(perSecond float64, burst int) {
 	burst = cmp.Or(burst, 1000)
 	r.limit.SetLimit(rateLimit(perSecond))
@@ -94,7 +94,7 @@ func (r *Router) SetRate(perSecond float64, burst int) {
 // SetServers replaces the list of servers of dc. Servers that were in the list keep their order. New servers are inserted at
 // random positions, so that clients spread over them. But that costs no handshake: see connectedServer. The calls to a dropped server
 // end, unless that server answers a ping.
-func (r *Router) SetServers(dc string, servers []rpcclient.Target) {
+func (r *Router) SetServers(dc string, servers []client.Target) {
 	dropped := r.replaceServers(dc, servers, r.connectedServer(dc, servers))
 	if r.pool == nil {
 		return
@@ -107,7 +107,7 @@ func (r *Router) SetServers(dc string, servers []rpcclient.Target) {
 
 // connectedServer returns the server that must come first in the next list of dc, or the zero Target. That is the server in use if the
 // pool is connected to it, or else a new server whose connection has outlasted its absence.
-func (r *Router) connectedServer(dc string, next []rpcclient.Target) (connected rpcclient.Target) {
+func (r *Router) connectedServer(dc string, next []client.Target) (connected client.Target) {
 	current := r.Servers(dc)
 	for _, t := range next {
 		position := slices.Index(current, t)
@@ -124,10 +124,10 @@ func (r *Router) connectedServer(dc string, next []rpcclient.Target) (connected 
 
 // replaceServers replaces the list of servers of dc, and returns those that it has dropped. If it adds servers, first comes first, unless
 // it is zero.
-func (r *Router) replaceServers(dc string, servers []rpcclient.Target, first rpcclient.Target) (dropped []rpcclient.Target) {
+func (r *Router) replaceServers(dc string, servers []client.Target, first client.Target) (dropped []client.Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var list []rpcclient.Target
+	var list []client.Target
 	for _, old := range r.servers[dc] {
 		if slices.Contains(servers, old) {
 			list = append(list, old)
@@ -167,7 +167,7 @@ func (r *Router) Forget(dc string) {
 func (r *Router) HoldTimeout() time.Duration { return r.opts.HoldTimeout }
 
 // Servers returns the servers of dc. The first one is in use.
-func (r *Router) Servers(dc string) []rpcclient.Target {
+func (r *Router) Servers(dc string) []client.Target {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.servers[dc])
@@ -175,7 +175,7 @@ func (r *Router) Servers(dc string) []rpcclient.Target {
 
 // IsReachable reports whether dc has a server that is not known to be silent or to refuse connections. It makes no call.
 func (r *Router) IsReachable(dc string) bool {
-	return slices.ContainsFunc(r.Servers(dc), func(t rpcclient.Target) bool {
+	return slices.ContainsFunc(r.Servers(dc), func(t client.Target) bool {
 		return !r.pool.IsSilent(t) && !r.pool.LastDialFailed(t)
 	})
 }
@@ -204,8 +204,8 @@ func (r *Router) awaitServer(ctx context.Context, dc string, limit time.Duration
 }
 
 // serversExcept returns the other servers of dc than the one at the address of t.
-func (r *Router) serversExcept(dc string, t rpcclient.Target) []rpcclient.Target {
-	return slices.DeleteFunc(r.Servers(dc), func(other rpcclient.Target) bool { return other.Addr == t.Addr })
+func (r *Router) serversExcept(dc string, t client.Target) []client.Target {
+	return slices.DeleteFunc(r.Servers(dc), func(other client.Target) bool { return other.Addr == t.Addr })
 }
 
 // Datacenters returns the names of all datacenters that have servers, sorted.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -20,7 +20,7 @@ const maxHedgedCalls = 3
 // headStart returns how long a server of dc may take for a request before other servers
 // are asked too. It returns 0 if a slow answer does not mean that the server hangs: a
 // blocking query waits on purpose, and a request for another datacenter takes longer.
-func headStart(dc string, req rpcclient.Request) time.Duration {
+func headStart(dc string, req client.Request) time.Duration {
 	r, ok := req.Args.(wire.ReadRequest)
 	if !ok || r.Options().HeadStart == 0 || req.IsBlocking() || isForwarded(dc, req.Args) {
 		return 0
@@ -31,7 +31,7 @@ func headStart(dc string, req rpcclient.Request) time.Duration {
 // sendHedged is one attempt of a hedged request. It asks first, and one more server of dc after each headStart without an answer. The
 // attempt ends when first answers or fails, or when another server succeeds. sendHedged returns that server, and demotes those that it
 // has overtaken.
-func (r *Router) sendHedged(ctx context.Context, dc string, first rpcclient.Target, req rpcclient.Request, headStart time.Duration) (rpcclient.Target, error) {
+func (r *Router) sendHedged(ctx context.Context, dc string, first client.Target, req client.Request, headStart time.Duration) (client.Target, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	// first nearly always answers in time, so its call needs no goroutine, and the others need only a timer.
@@ -60,16 +60,16 @@ func (r *Router) sendHedged(ctx context.Context, dc string, first rpcclient.Targ
 
 // overtaker is a server that has answered before those that were asked earlier.
 type overtaker struct {
-	server    rpcclient.Target
+	server    client.Target
 	reply     any
-	overtaken []rpcclient.Target
+	overtaken []client.Target
 }
 
 // askOthers sends req to the servers of dc other than first, one more after each headStart. It returns the zero value if none succeeds.
-func (r *Router) askOthers(ctx context.Context, dc string, first rpcclient.Target, req rpcclient.Request, headStart time.Duration) overtaker {
+func (r *Router) askOthers(ctx context.Context, dc string, first client.Target, req client.Request, headStart time.Duration) overtaker {
 	others := r.serversExcept(dc, first)
 	others = others[:min(len(others), maxHedgedCalls-1)]
-	winner, reply, err := race(ctx, others, headStart, func(ctx context.Context, t rpcclient.Target) (any, error) {
+	winner, reply, err := race(ctx, others, headStart, func(ctx context.Context, t client.Target) (any, error) {
 		if err := r.checkRateLimit(); err != nil {
 			return nil, err
 		}
@@ -80,5 +80,5 @@ func (r *Router) askOthers(ctx context.Context, dc string, first rpcclient.Targe
 	if err != nil {
 		return overtaker{}
 	}
-	return overtaker{winner, reply, append([]rpcclient.Target{first}, others[:slices.Index(others, winner)]...)}
+	return overtaker{winner, reply, append([]client.Target{first}, others[:slices.Index(others, winner)]...)}
 }

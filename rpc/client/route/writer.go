@@ -11,7 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"lictor/rpc"
-	rpcclient "lictor/rpc/client"
+	"lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -27,7 +27,7 @@ const (
 
 type sendFunc = func(ctx context.Context, method string, args, reply any) error
 
-// Writer gives IDs to the writes that begin at this agent: see WriteID. It is safe for concurrent use.
+// Writer gives IDs to the writes that begin at this agent: see rpc.WriteID. It is safe for concurrent use.
 type Writer struct {
 	// Datacenter is that of this agent.
 	Datacenter string
@@ -49,7 +49,7 @@ func (r *Router) Writer(serversTakeIDs func() bool) *Writer {
 		return r.Call(ctx, method, args, reply, CallOptions{})
 	}
 	sendUncounted := func(ctx context.Context, method string, args, reply any) error {
-		return r.callWithRetries(ctx, r.local, rpcclient.NewRequest(ctx, method, args, reply))
+		return r.callWithRetries(ctx, r.local, client.NewRequest(ctx, method, args, reply))
 	}
 	return &Writer{Datacenter: r.local, Send: send, ServersTakeIDs: serversTakeIDs, sendUncounted: sendUncounted}
 }
@@ -141,7 +141,7 @@ func (w *Writer) forgetMark(dc string) {
 }
 
 // callForMark calls Status.WriteMark. For the rate limit, that call and the write that follows are one.
-func (r *Router) callForMark(ctx context.Context, dc string, req rpcclient.Request) error {
+func (r *Router) callForMark(ctx context.Context, dc string, req client.Request) error {
 	if isAtLimit := r.limit.Limit() != rate.Inf && r.limit.Tokens() < 1; isAtLimit {
 		if err := r.checkRateLimit(); err != nil {
 			return err

@@ -1,4 +1,4 @@
-// Package silencetest tests package rpc against servers that go silent, on a network in memory and in simulated time.
+// Package silencetest tests the pool and the router against servers that go silent, on a network in memory and in simulated time.
 //
 // It is a package of its own because yamux shares timers between all sessions of a process, and a timer cannot leave its
 // synctest bubble. For the same reason, its tests do not run in parallel.
@@ -33,7 +33,7 @@ type server struct {
 	net.Listener
 	alive  context.Context // its connections close when this ends
 	kill   func()
-	finish func(context.Context) // see rpc.Server.Finish
+	finish func(context.Context) // see rpcserver.Server.Finish
 
 	noDials     atomic.Bool  // dials hang
 	deaf, mute  atomic.Bool  // bytes to it, or from it, are dropped

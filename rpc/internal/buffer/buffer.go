@@ -1,3 +1,5 @@
+// Package buffer grows and shrinks the buffers for messages and frames. Buffers of a medium size come from a pool, so that thousands of
+// idle conversations hold little memory.
 package buffer
 
 import (

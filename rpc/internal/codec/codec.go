@@ -1,3 +1,7 @@
+// Package codec encodes and decodes the msgpack messages of a conversation. It checks the size, depth and number of elements of a message
+// before the decoder sees it (scan.go), and allocates memory only for bytes that have arrived.
+//
+// A server has thousands of idle conversations, so a Codec and its buffers come from pools, and large buffers are given back after each message.
 package codec
 
 import (
@@ -11,9 +15,6 @@ import (
 	"lictor/rpc/internal/buffer"
 	"lictor/rpc/wire"
 )
-
-// This file encodes and decodes the msgpack messages of a conversation. A server has thousands of idle conversations, so their
-// buffers come from pools, and large buffers are given back after each message.
 
 // maxInit is how much memory the decoder allocates at once for a value, in bytes. Longer
 // values are copied each time they grow by this amount. The declared lengths can be

@@ -15,7 +15,7 @@ import (
 // No frame waits for others: a batch has what was queued before its goroutine got a processor, or while the previous batch was written.
 //
 // Write may return before a small data frame is written, as if the socket's buffer were larger by two batches. It waits for every other
-// frame, so closing a stream sends the stream's data. Closing the connection does not: see whenWritten.
+// frame, so closing a stream sends the stream's data. Closing the connection does not: see Session.WhenWritten.
 type batchConn struct {
 	net.Conn
 	closed atomic.Bool

@@ -1,3 +1,5 @@
+// Package mux runs yamux sessions, at either end of a connection. It adds what yamux lacks: a session closes without busy loops (mux.go),
+// the frames of concurrent calls share one write (batch.go), and the received frames can be watched (frames.go).
 package mux
 
 import (
@@ -30,7 +32,7 @@ type Session struct {
 	connErr      atomic.Pointer[error] // see ConnErr
 	started      time.Time
 	lastReceived atomic.Int64 // when the last bytes arrived, as the time since started
-	onSilence    func()       // see NewSession
+	onSilence    func()       // see New
 
 	mu      sync.Mutex // guards the field below
 	streams map[*Stream]struct{}
@@ -53,9 +55,9 @@ const maxSkippedPings = 4
 // StartFunc is yamux.Client or yamux.Server.
 type StartFunc func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error)
 
-// NewSession starts a session on conn. The session ends with ctx at the latest. It calls onSilence, which may be nil, for each keep-alive ping
+// New starts a session on conn. The session ends with ctx at the latest. It calls onSilence, which may be nil, for each keep-alive ping
 // without an answer.
-func NewSession(ctx context.Context, conn net.Conn, conf *yamux.Config, start StartFunc, onSilence func()) (*Session, error) {
+func New(ctx context.Context, conn net.Conn, conf *yamux.Config, start StartFunc, onSilence func()) (*Session, error) {
 	m := &Session{started: time.Now(), onSilence: onSilence, streams: map[*Stream]struct{}{}}
 	conf.EnableKeepAlive = false // yamux's keep-alive would close the session without unblocking the streams first
 	m.conn = &batchConn{Conn: &muxConn{conn, m}}

@@ -41,7 +41,7 @@ func TestWaitsEndBeforeTheConnectionIsClosed(t *testing.T) {
 			us, peer := net.Pipe()
 			go io.Copy(io.Discard, peer)
 			conn := stuckConn{us, make(chan struct{})}
-			m, err := NewSession(t.Context(), conn, Config(hclog.NewNullLogger(), 2*time.Second), yamux.Client, nil)
+			m, err := New(t.Context(), conn, Config(hclog.NewNullLogger(), 2*time.Second), yamux.Client, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -139,7 +139,7 @@ func TestAcceptStreamReturnsTheErrorOfTheConnection(t *testing.T) {
 	t.Parallel()
 	pipe, _ := net.Pipe()
 	conn := &failsDuringWrite{Conn: pipe, writing: make(chan struct{}), closed: make(chan struct{})}
-	m, err := NewSession(t.Context(), conn, Config(hclog.NewNullLogger(), time.Minute), yamux.Server, nil)
+	m, err := New(t.Context(), conn, Config(hclog.NewNullLogger(), time.Minute), yamux.Server, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

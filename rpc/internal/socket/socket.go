@@ -1,3 +1,4 @@
+// Package socket opens and closes the TCP and TLS connections of the RPC port, and tells their errors apart. It knows nothing about calls.
 package socket
 
 import (

@@ -1,3 +1,8 @@
+// Package traffic counts the connections of a server or a pool, in total and for each peer, and remembers the last fault of each peer: a
+// failure that had to do with encryption or identity. The tables are bounded, because any host can connect.
+//
+// A probe, the test of what a port accepts (package probe), deliberately makes connections that a strict server refuses. It calls
+// Status.Ping over verified TLS before and after them. The counters recognize this pattern, and count those refusals as probes.
 package traffic
 
 import (
@@ -14,14 +19,6 @@ import (
 	"lictor/rpc"
 	"lictor/tlsutil"
 )
-
-// This file counts the connections of a Server or a Pool, in total and for each peer, and remembers the last fault of each
-// peer: a failure that had to do with encryption or identity. traffic.go has the exported view. The tables are bounded, because any
-// host can connect.
-//
-// A Probe, the test of what a port accepts (client_probe.go), deliberately makes connections that a strict server refuses. It
-// calls Status.Ping over verified TLS before and after them. The counters recognize this pattern, and count those refusals as
-// probes.
 
 // Kind says how a connection is counted.
 type Kind uint8
@@ -100,29 +97,29 @@ type peerCounts struct {
 	rpc.Counts
 	lastAddr netip.Addr // the peer's latest address
 	// refusedAt says when the peer was last refused for plaintext, and for a missing certificate. These refusals may turn out
-	// to be part of a Probe; see CountProbe.
+	// to be part of a probe; see CountProbe.
 	refusedAt map[tlsutil.Kind]time.Time
-	// plaintextPingAt says when the peer last began a plaintext connection with Status.Ping, as a Probe does.
+	// plaintextPingAt says when the peer last began a plaintext connection with Status.Ping, as a probe does.
 	plaintextPingAt time.Time
-	// probeBegunAt says when the peer began a Probe with a verified ping. probeRefusals has the kinds of refusals that this
-	// Probe has caused so far. Each kind is expected only once.
+	// probeBegunAt says when the peer began a probe with a verified ping. probeRefusals has the kinds of refusals that this
+	// probe has caused so far. Each kind is expected only once.
 	probeBegunAt  time.Time
 	probeRefusals []tlsutil.Kind
 }
 
-// probeSpan is the longest time from the first refusal of a Probe to its end.
+// probeSpan is the longest time from the first refusal of a probe to its end.
 const probeSpan = 10 * time.Second
 
-// NewCounters returns counters for the connections of one direction, "in" or "out". nameOf returns the name of the member at an address,
+// New returns counters for the connections of one direction, "in" or "out". nameOf returns the name of the member at an address,
 // or "". If it is nil, every peer counts as a member.
-func NewCounters(direction string, nameOf func(netip.Addr) string) *Counters {
+func New(direction string, nameOf func(netip.Addr) string) *Counters {
 	return &Counters{
 		direction: direction, nameOf: nameOf, since: time.Now(),
 		peers: map[netip.Addr]*peerCounts{},
 	}
 }
 
-// known reports whether ip belongs to a member. For a Pool, which dials only servers, that is always so.
+// known reports whether ip belongs to a member. For a pool, which dials only servers, that is always so.
 func (tc *Counters) known(ip netip.Addr) bool { return tc.nameOf == nil || tc.nameOf(ip) != "" }
 
 // key returns the address under which a peer is counted. Non-members in one IPv6 network count as one peer.
@@ -251,8 +248,8 @@ func (tc *Counters) labels(k Kind) []metrics.Label {
 }
 
 // CountProbe counts a connection that called only Status.Ping. If the peer is verified, this may be the last connection of a
-// Probe. The recent refusals of the same address, one for plaintext and one for a missing certificate, were then part of that
-// Probe. CountProbe counts them as probes instead of refusals, and returns their number.
+// probe. The recent refusals of the same address, one for plaintext and one for a missing certificate, were then part of that
+// probe. CountProbe counts them as probes instead of refusals, and returns their number.
 func (tc *Counters) CountProbe(ip netip.Addr, verified bool) (reclassified int) {
 	now := time.Now()
 	tc.mu.Lock()
@@ -275,7 +272,7 @@ func (tc *Counters) CountProbe(ip netip.Addr, verified bool) (reclassified int) 
 }
 
 // CountRefused counts a connection that was refused because of encryption or identity, and remembers the reason. It ignores
-// other reasons. It reports whether the refusal is an expected part of a Probe.
+// other reasons. It reports whether the refusal is an expected part of a probe.
 func (tc *Counters) CountRefused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expected bool) {
 	if !d.Kind.Encryption() {
 		return false
@@ -295,12 +292,12 @@ func (tc *Counters) CountRefused(ip netip.Addr, name string, d tlsutil.Diagnosis
 			e.probeRefusals = append(e.probeRefusals, d.Kind)
 		}
 	}
-	// A Probe first pings in plaintext, and then tests whether TLS works too. If this server has no certificate, that refusal is
+	// A probe first pings in plaintext, and then tests whether TLS works too. If this server has no certificate, that refusal is
 	// expected.
 	testsTLS := d.Kind == tlsutil.KindNoTLS && time.Since(e.plaintextPingAt) < probeSpan
 	tc.mu.Unlock()
 	switch {
-	case testsTLS: // so the refusal of the Probe's first connection was no fault either
+	case testsTLS: // so the refusal of the probe's first connection was no fault either
 		tc.ResolveFault(ip, AllButRoleFaults)
 	case !expected:
 		tc.RecordFault(ip, name, d)
@@ -308,7 +305,7 @@ func (tc *Counters) CountRefused(ip netip.Addr, name string, d tlsutil.Diagnosis
 	return expected || testsTLS
 }
 
-// NotePing records that a peer has begun a connection with Status.Ping. A Probe with a certificate does that before its
+// NotePing records that a peer has begun a connection with Status.Ping. A probe with a certificate does that before its
 // tests, and again after them.
 func (tc *Counters) NotePing(ip netip.Addr, k Kind) {
 	now := time.Now()

@@ -17,7 +17,7 @@ func addr(i int) netip.Addr {
 // or of a peer that was verified.
 func TestFloodOfPeers(t *testing.T) {
 	member, verified := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
-	l := NewCounters("in", func(ip netip.Addr) string {
+	l := New("in", func(ip netip.Addr) string {
 		if ip == member {
 			return "web-1"
 		}
@@ -60,7 +60,7 @@ func TestFloodOfPeers(t *testing.T) {
 // Each member of a large cluster has its counts, and an outsider is still named.
 func TestCountsOfManyMembers(t *testing.T) {
 	const size = 20_000
-	l := NewCounters("in", func(netip.Addr) string { return "" })
+	l := New("in", func(netip.Addr) string { return "" })
 	for i := range size {
 		l.CountOpened(addr(i), Verified)
 	}
@@ -91,7 +91,7 @@ func TestRefusedProbes(t *testing.T) {
 		"somebody who is not known":  {[]tlsutil.Diagnosis{plaintext, noCert}, 0, prober, false, 2},
 		"nothing was refused at all": {nil, 0, prober, true, 0},
 	} {
-		l := NewCounters("in", func(netip.Addr) string { return "" })
+		l := New("in", func(netip.Addr) string { return "" })
 		for _, d := range row.refused {
 			l.CountRefused(prober, "", d)
 		}
@@ -118,9 +118,9 @@ func TestRefusedProbes(t *testing.T) {
 	}
 }
 
-// A Probe excuses one refusal of each kind that it asks for, from its own address, until it ends.
+// A probe excuses one refusal of each kind that it asks for, from its own address, until it ends.
 func TestOnlyTheTestsOfAProbeAreExpected(t *testing.T) {
-	l := NewCounters("in", func(netip.Addr) string { return "" })
+	l := New("in", func(netip.Addr) string { return "" })
 	want := func(from int, kind tlsutil.Kind, expected bool) {
 		t.Helper()
 		if l.CountRefused(addr(from), "", tlsutil.Diagnosis{Kind: kind}) != expected {
@@ -149,7 +149,7 @@ func hasFault(l *Counters, ip netip.Addr) bool {
 
 // Outsiders that have been silent for long make room for others.
 func TestStalePeersGo(t *testing.T) {
-	l := NewCounters("in", func(netip.Addr) string { return "" })
+	l := New("in", func(netip.Addr) string { return "" })
 	for i := range maxPeers {
 		l.CountOpened(addr(i), Plaintext)
 	}
@@ -168,7 +168,7 @@ func TestStalePeersGo(t *testing.T) {
 }
 
 func TestWhatEndsAFaultWithTheRole(t *testing.T) {
-	l := NewCounters("out", nil)
+	l := New("out", nil)
 	l.RecordFault(addr(0), "n", tlsutil.Diagnosis{Kind: tlsutil.KindRole, Reason: "r4"})
 	if l.ResolveFault(addr(0), AllButRoleFaults); l.Troubles()[0].Over {
 		t.Error("a call that works has ended a fault with the role")
