@@ -420,7 +420,8 @@ func TestFailover(t *testing.T) {
 	}
 	router = rpcroute.New("dc1", p, rpcroute.Options{HoldTimeout: 1})
 	router.SetServers("dc2", []rpcclient.Target{{Addr: addr, Datacenter: "dc2", Name: "dead"}})
-	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
+	remote := rpcroute.CallOptions{Datacenter: "dc2"}
+	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, remote); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
 		t.Errorf("datacenter without a server that answers: %v", err)
 	}
 }
@@ -584,7 +585,8 @@ func TestNoHotDialling(t *testing.T) {
 // reason.
 func TestRefusedCallerIsToldWhy(t *testing.T) {
 	authority := rpctest.NewCA(t)
-	_, target := rpctest.Serve(t, rpcserver.Config{TLS: rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	serverTLS := rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
+	_, target := rpctest.Serve(t, rpcserver.Config{TLS: serverTLS})
 	p := rpctest.Pool(t, rpctest.Configurator(t, authority.Stanza(nil, false, true, true)))
 	for range 100 {
 		err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil)

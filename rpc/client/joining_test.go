@@ -79,7 +79,8 @@ func TestJoiningMethodsNeedTheirOwnConnection(t *testing.T) {
 	methods := rpcserver.Table{"For.Joining": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpcserver.Call) error { return c.Reply(nil) }}}
 	stanza := ca.Stanza(ca.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	_, target := rpctest.Serve(t, rpcserver.Config{Table: methods, TLS: rpctest.Configurator(t, stanza)})
-	if err := rpctest.Pool(t, rpctest.Configurator(t, stanza)).Call(rpctest.WithTimeout(t), target, "For.Joining", rpctest.Echo{}, nil); !errors.Is(err, wire.ErrPermissionDenied) {
+	p := rpctest.Pool(t, rpctest.Configurator(t, stanza))
+	if err := p.Call(rpctest.WithTimeout(t), target, "For.Joining", rpctest.Echo{}, nil); !errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("%v, want permission denied", err)
 	}
 }

@@ -85,7 +85,8 @@ func TestADatacenterThatIsSilent(t *testing.T) {
 	r := rpcroute.New("dc1", p, rpcroute.Options{HoldTimeout: time.Second})
 	r.SetServers("dc2", []rpcclient.Target{{Name: "a", Datacenter: "dc2", Addr: ln.Addr().String()}})
 	ctx := rpctest.WithTimeout(t)
-	if err := r.Call(ctx, "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) || ctx.Err() != nil {
+	err = r.Call(ctx, "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: "dc2"})
+	if !errors.Is(err, wire.ErrRemoteDCUnreachable) || ctx.Err() != nil {
 		t.Errorf("%v, want an answer before the caller gives up (%v)", err, ctx.Err())
 	}
 }

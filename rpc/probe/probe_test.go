@@ -168,7 +168,8 @@ func TestProbeAsOthers(t *testing.T) {
 				}
 			}
 			// The verdict is that of a pool with the same settings.
-			err := rpctest.Pool(t, rpctest.Configurator(t, row.client)).Call(rpctest.WithTimeout(t), rpcclient.Target{Addr: row.addr, Datacenter: "dc1"}, "Status.Ping", rpctest.Echo{}, nil)
+			p := rpctest.Pool(t, rpctest.Configurator(t, row.client))
+			err := p.Call(rpctest.WithTimeout(t), rpcclient.Target{Addr: row.addr, Datacenter: "dc1"}, "Status.Ping", rpctest.Echo{}, nil)
 			if (err == nil) != row.usable {
 				t.Errorf("a pool says %v, the probe %v", err, row.usable)
 			}
@@ -231,7 +232,8 @@ func TestProbeOfOthers(t *testing.T) {
 	}{
 		{"nobody", dead, 0, false, rpcprobe.BehindNobody, false, "connection refused"},
 		{"silence", silent, short, false, rpcprobe.BehindSilence, true, "does not answer"},
-		{"a web server", strings.TrimPrefix(web.URL, "http://"), 2 * time.Second, false, rpcprobe.BehindHTTP, true, "web server"}, // silent at first, and must answer then
+		// It is silent at first, and must answer then.
+		{"a web server", strings.TrimPrefix(web.URL, "http://"), 2 * time.Second, false, rpcprobe.BehindHTTP, true, "web server"},
 		{"an HTTPS server", strings.TrimPrefix(secure.URL, "https://"), 0, false, rpcprobe.BehindTLS, true, "HTTPS"},
 		{"SSH", ssh, 0, false, rpcprobe.BehindSSH, true, "SSH"},
 		{"mail", odd, 0, false, rpcprobe.BehindOther, true, "220 mail"},

@@ -93,7 +93,9 @@ func TestJudge(t *testing.T) {
 		{"something on the HTTP port", func(s *evidence) { s.http[0].Behind = rpcprobe.BehindSSH }, "", "", ""},
 		{"HTTP on another port", func(s *evidence) { s.http = append(s.http, behind("10.0.0.1:80", rpcprobe.BehindHTTP)) }, HTTP, "open", "open to the network at 10.0.0.1:80"},
 		{"HTTP on two ports", func(s *evidence) {
-			s.http = []*rpcprobe.Result{behind("10.0.0.1:80", rpcprobe.BehindHTTP), behind("10.0.0.1:81", rpcprobe.BehindHTTP), behind("10.0.0.1:82", rpcprobe.BehindNobody)}
+			s.http = []*rpcprobe.Result{
+				behind("10.0.0.1:80", rpcprobe.BehindHTTP), behind("10.0.0.1:81", rpcprobe.BehindHTTP), behind("10.0.0.1:82", rpcprobe.BehindNobody),
+			}
 		}, HTTP, "open", "10.0.0.1:80; plain HTTP is open to the network at 10.0.0.1:81"},
 		{"HTTPS on another port", func(s *evidence) { s.https = append(s.https, &rpcprobe.Result{Behind: rpcprobe.BehindHTTPS}) }, HTTPS, "not verified", "not a server certificate from a known CA"},
 		{"another certificate's word", func(s *evidence) {
@@ -121,7 +123,8 @@ func TestJudge(t *testing.T) {
 		{"HTTP in place of HTTPS with auto_encrypt", func(s *evidence) {
 			s.https[0].Behind, s.selfReport.reports[0].API = rpcprobe.BehindHTTP, withAutoEncrypt
 		}, HTTPS, "plain HTTP", "open to the network"},
-		{"HTTPS something else", func(s *evidence) { s.https[0].Behind, s.https[0].Err = rpcprobe.BehindSilence, "says nothing" }, HTTPS, "not HTTPS", "says nothing"},
+		{"HTTPS something else", func(s *evidence) { s.https[0].Behind, s.https[0].Err = rpcprobe.BehindSilence, "says nothing" },
+			HTTPS, "not HTTPS", "says nothing"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			s := evidence{new(gossip.ProbeResult), new(rpcprobe.Result), []*rpcprobe.Result{{}}, []*rpcprobe.Result{{}}, &selfReport{reports: []wire.EncryptionReport{strictReport()}}, nil}

@@ -149,7 +149,10 @@ func TestLocalTokensWithoutThePrimary(t *testing.T) {
 	}{
 		"answers":        {func(_ rpcclient.Target, d *datacenters) []rpcclient.Target { return []rpcclient.Target{d.east.Target} }, 0, `name "absent"`},
 		"has no servers": {func(rpcclient.Target, *datacenters) []rpcclient.Target { return nil }, 0, "/v1/acl/replication"},
-		"hangs":          {func(hanging rpcclient.Target, _ *datacenters) []rpcclient.Target { return []rpcclient.Target{hanging} }, time.Second, "/v1/acl/replication"},
+		"hangs": {
+			func(hanging rpcclient.Target, _ *datacenters) []rpcclient.Target { return []rpcclient.Target{hanging} },
+			time.Second, "/v1/acl/replication",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			expect.BubbleWithYamux(t, func(t *testing.T) {

@@ -130,7 +130,8 @@ func (i *issuer) autoEncrypt(t *testing.T, dc string, r tlsutil.NamedRequest) (*
 		t.Fatal(err)
 	}
 	reply := &wire.AutoEncryptReply{}
-	err = rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoEncrypt.Sign", &wire.SignRequest{Datacenter: dc, CSR: string(request)}, reply)
+	err = rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoEncrypt.Sign",
+		&wire.SignRequest{Datacenter: dc, CSR: string(request)}, reply)
 	return reply, &tlsutil.Pair{Cert: []byte(reply.IssuedCert.CertPEM), Key: key}, err
 }
 

@@ -426,7 +426,8 @@ func TestRefusedRenewals(t *testing.T) {
 		t.Errorf("a server of another cluster: %v", err)
 	}
 	conf := servertest.JoinTarget(t, a.ca.Cert)
-	err = rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, a.leader.Target.Addr, conf, "Authority.Renew", &wire.RenewRequest{Request: agent.request}, nil)
+	err = rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, a.leader.Target.Addr, conf, "Authority.Renew",
+		&wire.RenewRequest{Request: agent.request}, nil)
 	if err == nil || !strings.Contains(err.Error(), "no certificate") {
 		t.Errorf("without a certificate: %v", err)
 	}

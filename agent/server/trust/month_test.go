@@ -58,7 +58,8 @@ func TestAMonthPasses(t *testing.T) {
 		}
 		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: tls})
 		defer pool.Close()
-		e := servertest.New(raft, rpcroute.New("dc1", pool, rpcroute.Options{}), tls, servertest.Options{Datacenter: "dc1", Authority: own, Log: hclog.NewNullLogger()})
+		e := servertest.New(raft, rpcroute.New("dc1", pool, rpcroute.Options{}), tls,
+			servertest.Options{Datacenter: "dc1", Authority: own, Log: hclog.NewNullLogger()})
 		// There is no network here. For a key with a row, RenewSelf does the same as Authority.Renew.
 		issuer := e.Trust.Certificates
 		renew := func(n newcomer, cert string) string {

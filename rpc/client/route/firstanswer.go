@@ -11,7 +11,9 @@ import (
 
 // race asks servers in their order, and returns the first answer with its server. It asks the next server after stagger, or as soon as
 // a call fails. If all calls fail, it returns the last error. It cancels the calls that have lost, and waits until they have returned.
-func race[T any](ctx context.Context, servers []client.Target, stagger time.Duration, ask func(context.Context, client.Target) (T, error)) (client.Target, T, error) {
+func race[T any](
+	ctx context.Context, servers []client.Target, stagger time.Duration, ask func(context.Context, client.Target) (T, error),
+) (client.Target, T, error) {
 	type result struct {
 		server client.Target
 		answer T

@@ -15,7 +15,8 @@ func TestRetryPolicy(t *testing.T) {
 	t.Parallel()
 	answer := func(err wire.Error) failedAttempt { return failedAttempt{err: rpc.RemoteError(err)} }
 	always := func(s step) [3]step { return [3]step{s, s, s} }
-	noConnection, silentDial, late := rpc.MarkNotSent(rpc.MarkUnreached(io.EOF)), rpc.MarkNotSent(rpc.MarkUnreached(rpcclient.ErrSilentServer)), context.DeadlineExceeded
+	noConnection, late := rpc.MarkNotSent(rpc.MarkUnreached(io.EOF)), context.DeadlineExceeded
+	silentDial := rpc.MarkNotSent(rpc.MarkUnreached(rpcclient.ErrSilentServer))
 	for want, row := range [numFailures]struct {
 		steps    [3]step // once, repeatable, waited
 		demote   bool
@@ -44,7 +45,9 @@ func TestRetryPolicy(t *testing.T) {
 		answerLost: {[3]step{fail, tryNext, resume}, true, []failedAttempt{
 			{err: rpc.MarkLost(io.EOF)}, {err: rpc.MarkLost(rpcclient.ErrSilentServer), moves: maxMoves}, {err: io.ErrNoProgress},
 		}},
-		leaderLost: {[3]step{fail, backOff, resume}, true, []failedAttempt{answer(wire.Error(rpc.InDoubtError(wire.ErrNoLeader).Error())), answer("rpc error making call: EOF")}},
+		leaderLost: {[3]step{fail, backOff, resume}, true, []failedAttempt{
+			{err: rpc.RemoteError(rpc.InDoubtError(wire.ErrNoLeader).Error())}, answer("rpc error making call: EOF"),
+		}},
 	} {
 		if len(row.examples) == 0 {
 			t.Errorf("failure %d has no example", want)
@@ -66,7 +69,9 @@ func TestRetryPolicy(t *testing.T) {
 // Whatever else is true of an attempt, a call that may have run is sent again only if it is repeatable.
 func TestNoCallRunsTwice(t *testing.T) {
 	t.Parallel()
-	mayHaveRun := []error{rpc.MarkLost(io.EOF), rpc.MarkLost(rpcclient.ErrSilentServer), rpc.MarkUnfit(io.EOF), context.Canceled, rpc.RemoteError(wire.ErrOutcomeUnknown)}
+	mayHaveRun := []error{
+		rpc.MarkLost(io.EOF), rpc.MarkLost(rpcclient.ErrSilentServer), rpc.MarkUnfit(io.EOF), context.Canceled, rpc.RemoteError(wire.ErrOutcomeUnknown),
+	}
 	for _, text := range []string{
 		"rpc error making call: EOF", "rpc error making call: stream closed", "shutdown waiting for leader",
 		"leadership lost while committing log", "raft is already shutdown",

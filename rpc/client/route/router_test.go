@@ -407,12 +407,13 @@ func TestWritesThatConsulRefuses(t *testing.T) {
 		"rpc error making call: EOF":                                                                        false,
 	} {
 		var calls atomic.Int32
-		_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{"KVS.Apply": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error {
+		table := rpcserver.Table{"KVS.Apply": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error {
 			if calls.Add(1) == 1 {
 				return wire.Error(answer)
 			}
 			return c.Reply(nil)
-		}}}})
+		}}}
+		_, target := rpctest.Serve(t, rpcserver.Config{Table: table})
 		r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{HoldTimeout: 7 * time.Second})
 		r.SetServers("dc1", []rpcclient.Target{target})
 		if err := r.Call(rpctest.WithTimeout(t), "KVS.Apply", rpctest.Echo{}, nil, rpcroute.CallOptions{}); (err == nil) != again {
@@ -431,12 +432,13 @@ func TestAReadThatConsulHasLost(t *testing.T) {
 		t.Run(answer, func(t *testing.T) {
 			t.Parallel()
 			var calls atomic.Int32
-			_, target := rpctest.Serve(t, rpcserver.Config{Table: rpcserver.Table{"KVS.Get": {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error {
+			table := rpcserver.Table{"KVS.Get": {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error {
 				if calls.Add(1) == 1 {
 					return wire.Error(answer)
 				}
 				return nil
-			}}}})
+			}}}
+			_, target := rpctest.Serve(t, rpcserver.Config{Table: table})
 			r := rpcroute.New("dc1", rpctest.Pool(t, nil), rpcroute.Options{})
 			r.SetServers("dc1", []rpcclient.Target{target})
 			callLeader(t, r, "KVS.Get")
