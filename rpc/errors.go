@@ -83,7 +83,7 @@ func MarkNotSent(err error) error { return notSent{err} }
 
 // NotSent reports whether err says that the call has not run. It is then safe to send it
 // to another server.
-func NotSent(err error) bool { return errors.As(err, &notSent{}) }
+func NotSent(err error) bool { return wraps[notSent](err) }
 
 // lost is the error of a call that was sent and has no answer.
 type lost struct{ error }
@@ -95,7 +95,7 @@ func MarkLost(err error) error { return lost{err} }
 
 // Lost reports whether err says that a call has no answer, because its connection has ended or the
 // server has taken too long. The call may have run.
-func Lost(err error) bool { return errors.As(err, &lost{}) && !NotSent(err) }
+func Lost(err error) bool { return wraps[lost](err) && !NotSent(err) }
 
 // unfit is the error of a call whose request cannot be encoded, or whose answer cannot be used. The server and the
 // session are not at fault, and another attempt would end in the same way.
@@ -108,7 +108,7 @@ func MarkUnfit(err error) error { return unfit{err} }
 
 // Unfit reports whether err says that the request of a call cannot be encoded, or that its answer is too large or cannot
 // be decoded. Another attempt would end in the same way. The call has run, unless NotSent reports that it has not.
-func Unfit(err error) bool { return errors.As(err, &unfit{}) }
+func Unfit(err error) bool { return wraps[unfit](err) }
 
 // unreached is the error of a call to a server that does not accept connections.
 type unreached struct{ error }
@@ -119,4 +119,10 @@ func (e unreached) Unwrap() error { return e.error }
 func MarkUnreached(err error) error { return unreached{err} }
 
 // Unreached reports whether err says that the server does not accept connections.
-func Unreached(err error) bool { return errors.As(err, &unreached{}) }
+func Unreached(err error) bool { return wraps[unreached](err) }
+
+// wraps reports whether err is or wraps an error of the type E.
+func wraps[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
+}

@@ -169,8 +169,7 @@ func TestImportsPointDown(t *testing.T) {
 	}
 	out, err := exec.Command("go", "list", "-deps", "-json=ImportPath,Standard,Imports", "lictor/...").Output()
 	if err != nil {
-		var exit *exec.ExitError
-		if errors.As(err, &exit) {
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 			t.Fatalf("go list: %s", exit.Stderr)
 		}
 		t.Fatal(err)

@@ -609,8 +609,7 @@ func TestStalls(t *testing.T) {
 		for err == nil {
 			_, err = c.Write(ask)
 		}
-		var timeout net.Error
-		if errors.As(err, &timeout) && timeout.Timeout() {
+		if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 			t.Error("the connection is still open")
 		}
 	})
@@ -676,8 +675,7 @@ func TestNothingOutlivesRecheck(t *testing.T) {
 		}
 	}
 	_, err := io.Copy(io.Discard, monitor)
-	var timeout net.Error
-	if errors.As(err, &timeout) && timeout.Timeout() {
+	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 		t.Error("the monitor of a client without a certificate goes on")
 	}
 }

@@ -265,11 +265,10 @@ func denied(err error) bool {
 }
 
 func statusOf(err error) int {
-	var f failure
-	switch {
+	switch f, isFailure := errors.AsType[failure](err); {
 	case err == nil:
 		return http.StatusOK
-	case errors.As(err, &f):
+	case isFailure:
 		return f.code
 	}
 	return http.StatusInternalServerError

@@ -72,8 +72,7 @@ func FuzzServeConn(f *testing.F) {
 		}()
 		us.SetReadDeadline(time.Now().Add(10 * time.Second))
 		if _, err := io.Copy(io.Discard, us); err != nil {
-			var timeout net.Error
-			if errors.As(err, &timeout) && timeout.Timeout() {
+			if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 				t.Fatal("the connection was not closed")
 			}
 		}

@@ -34,7 +34,7 @@ func TestARequestTooLargeForItsMethod(t *testing.T) {
 	large := rpctest.Echo{Bytes: make([]byte, 300<<10)}
 	for range 3 {
 		err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", large, nil)
-		if remote := rpc.RemoteError(""); !errors.As(err, &remote) || !strings.Contains(err.Error(), "Status.Ping may have 81920 bytes") {
+		if _, ok := errors.AsType[rpc.RemoteError](err); !ok || !strings.Contains(err.Error(), "Status.Ping may have 81920 bytes") {
 			t.Fatalf("the refusal is %v", err)
 		}
 		var got rpctest.Echo

@@ -130,8 +130,11 @@ const (
 
 // WriteStatus sets the trailers that say why the stream ends. A nil err means OK.
 func WriteStatus(h http.Header, err error) {
-	status := &StatusError{Code: OK}
-	if err != nil && !errors.As(err, &status) {
+	status, hasStatus := errors.AsType[*StatusError](err)
+	switch {
+	case err == nil:
+		status = &StatusError{Code: OK}
+	case !hasStatus:
 		status = &StatusError{Unavailable, err.Error()}
 	}
 	h.Set(http.TrailerPrefix+statusTrailer, strconv.Itoa(int(status.Code)))

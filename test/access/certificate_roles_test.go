@@ -224,8 +224,7 @@ func answersRaft(t *testing.T, conn net.Conn) bool {
 		return false
 	}
 	n, err := conn.Read(make([]byte, 1))
-	var timeout net.Error
-	if errors.As(err, &timeout) && timeout.Timeout() {
+	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 		t.Error("neither answer nor refusal")
 	}
 	return n > 0

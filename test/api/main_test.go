@@ -177,8 +177,7 @@ var scenarios = []scenario{
 
 // status code of an API error; 0 for any other.
 func code(err error) int {
-	var s api.StatusError
-	if errors.As(err, &s) {
+	if s, ok := errors.AsType[api.StatusError](err); ok {
 		return s.Code
 	}
 	return 0

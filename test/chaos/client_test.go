@@ -54,8 +54,7 @@ func (c *client) do(ctx context.Context, method, path string, body []byte) ([]by
 		return nil, 0, err
 	}
 	resp, err := c.http.Do(req)
-	var op *net.OpError
-	if errors.As(err, &op) && op.Op == "dial" {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
 		return nil, 0, errNotSent
 	}
 	if err != nil {

@@ -401,8 +401,7 @@ func handshake(t testing.TB, addr string, cert *harness.Cert) error {
 	if _, err = conn.Read(buf); err == nil {
 		return nil
 	}
-	var netErr net.Error
-	if errors.As(err, &netErr) && netErr.Timeout() {
+	if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
 		t.Fatal("neither answer nor refusal")
 	}
 	return err

@@ -42,8 +42,7 @@ func wantClosed(t testing.TB, what string, conn net.Conn) {
 	t.Helper()
 	conn.SetDeadline(time.Now().Add(harness.Patience))
 	_, err := io.Copy(io.Discard, conn)
-	var netErr net.Error
-	if errors.As(err, &netErr) && netErr.Timeout() {
+	if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
 		t.Errorf("%s is still open", what)
 	}
 }

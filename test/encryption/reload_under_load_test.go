@@ -85,8 +85,7 @@ func apiClients(a *harness.Agent) (stop func() (plain, secure int64, err error))
 				err := ask("http://"+a.Addr(harness.HTTPPort), &plain)
 				// A connection that the system has made as the port closes, and that nobody has
 				// taken yet, is reset: that, too, is a port that is closed.
-				op := (*net.OpError)(nil)
-				if errors.As(err, &op) && (op.Op == "dial" || !reused && errors.Is(err, syscall.ECONNRESET)) {
+				if op, ok := errors.AsType[*net.OpError](err); ok && (op.Op == "dial" || !reused && errors.Is(err, syscall.ECONNRESET)) {
 					err = ask("https://"+a.Addr(harness.HTTPSPort), &secure)
 				}
 				if err != nil {

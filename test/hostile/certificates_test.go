@@ -188,7 +188,7 @@ func TestHostileCertificates(t *testing.T) {
 				mark := s.Log().Mark()
 				from := c.IP(110 + i) // the log has one line for each address
 				answer, err := present(from, s.Addr(port), port, row.cert)
-				if netErr := (net.Error)(nil); errors.As(err, &netErr) && netErr.Timeout() {
+				if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
 					t.Fatalf("port %s: neither answer nor refusal", port)
 				}
 				if row.good != (answer != "") {
@@ -207,7 +207,7 @@ func TestHostileCertificates(t *testing.T) {
 	}
 	harness.Await(t, "the client to have seen them all", func() error {
 		err := client.RPC()
-		if status := (*harness.StatusError)(nil); !errors.As(err, &status) {
+		if _, ok := errors.AsType[*harness.StatusError](err); !ok {
 			t.Fatalf("the call: %v", err)
 		}
 		if strings.Contains(err.Error(), "in time") {
@@ -286,7 +286,7 @@ func showCertificates(t *testing.T, addr string, shown []presented) (stop func()
 				if err == nil {
 					_, err = server.Read(first) // TLS 1.3: the client's verdict comes now
 				}
-				if netErr := (net.Error)(nil); errors.As(err, &netErr) && netErr.Timeout() {
+				if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
 					t.Errorf("%s: the client has neither refused nor called", row.name)
 				}
 				mu.Lock()

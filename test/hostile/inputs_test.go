@@ -192,13 +192,12 @@ func attack(t *testing.T, a *harness.Agent, row hostileRow) {
 				conn.SetDeadline(time.Now().Add(harness.Patience))
 				// The agent may well close before all is sent: that is an answer.
 				err = row.send(conn)
-				if ours := (*ourError)(nil); errors.As(err, &ours) {
+				if _, ok := errors.AsType[*ourError](err); ok {
 					t.Errorf("%s: port %s: %v", row.name, port, err)
 				}
 				if row.closes {
 					_, err := io.Copy(io.Discard, conn)
-					var netErr net.Error
-					if errors.As(err, &netErr) && netErr.Timeout() {
+					if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
 						t.Errorf("%s: port %s: the connection is still open", row.name, port)
 					}
 				}
@@ -299,7 +298,7 @@ func TestConnectionCaps(t *testing.T) {
 			}
 			open[out].SetDeadline(time.Now().Add(harness.Patience))
 			last, err := io.ReadAll(open[out])
-			if netErr := (net.Error)(nil); errors.As(err, &netErr) && netErr.Timeout() {
+			if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
 				t.Fatal("the last connection is still open")
 			}
 			if row.told != "" {

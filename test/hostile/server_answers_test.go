@@ -97,7 +97,7 @@ func TestHostileServerAnswers(t *testing.T) {
 			asked.Store(0)
 			for _, path := range []string{"/v1/status/peers", "/v1/status/leader", "/v1/operator/keyring"} {
 				_, err := a.Get(path)
-				if status := (*harness.StatusError)(nil); err != nil && !errors.As(err, &status) {
+				if _, ok := errors.AsType[*harness.StatusError](err); err != nil && !ok {
 					t.Errorf("GET %s: %v", path, err)
 				}
 			}

@@ -122,8 +122,7 @@ func TestAreaBadInput(t *testing.T) {
 		{"GET", "/" + id + "?dc=none", "", 500, "No path to datacenter"},
 	} {
 		_, err := s.Do(row.method, "/v1/operator/area"+row.path, []byte(row.body))
-		var status *harness.StatusError
-		if !errors.As(err, &status) || status.Code != row.code || !strings.Contains(status.Body, row.text) {
+		if status, ok := errors.AsType[*harness.StatusError](err); !ok || status.Code != row.code || !strings.Contains(status.Body, row.text) {
 			t.Errorf("%s %s %s: %v, want %d %s", row.method, row.path, row.body, err, row.code, row.text)
 		}
 	}

@@ -101,8 +101,7 @@ func (b *limitedBody) Read(p []byte) (int, error) {
 	}
 	n, err := b.ReadCloser.Read(p)
 	b.size += int64(n)
-	var large *http.MaxBytesError
-	exceedsRoute := errors.As(err, &large)
+	_, exceedsRoute := errors.AsType[*http.MaxBytesError](err)
 	// http.MaxBytesReader returns no byte beyond the limit of the route. If that limit equals unprivilegedBodyBytes, b.size stops there,
 	// and only the error shows that the body is longer.
 	bothLimitsExceeded := exceedsRoute && b.size == unprivilegedBodyBytes

@@ -36,8 +36,7 @@ func (g *Group) startTLS(c net.Conn) (net.Conn, error) {
 	t := tls.Server(c, conf)
 	c.SetDeadline(time.Now().Add(cmp.Or(g.cfg.HandshakeTimeout, DefaultHandshakeTimeout)))
 	if err := t.Handshake(); err != nil {
-		var header tls.RecordHeaderError
-		if errors.As(err, &header) && header.Conn != nil && looksLikeHTTP(header.RecordHeader) {
+		if header, ok := errors.AsType[tls.RecordHeaderError](err); ok && header.Conn != nil && looksLikeHTTP(header.RecordHeader) {
 			c.Write([]byte(plainAnswer))
 			err = errPlainHTTP
 		}

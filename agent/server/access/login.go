@@ -120,14 +120,15 @@ func (e *ACLSystem) login(ctx context.Context, req *wire.ACLLoginRequest, reply 
 // logLoginError logs why a login failed, and returns err. It logs nothing if err is nil. The log lines are rate limited, because
 // unauthenticated callers can cause them.
 func (e *ACLSystem) logLoginError(m *authMethod, err error) error {
-	provider, refused := (*login.ProviderError)(nil), (*login.RefusedError)(nil)
+	provider, providerFailed := errors.AsType[*login.ProviderError](err)
+	refused, wasRefused := errors.AsType[*login.RefusedError](err)
 	switch {
-	case errors.As(err, &provider):
+	case providerFailed:
 		if e.logLimit.Allow("provider of an auth method", m.Name) {
 			e.log.Error("nobody can log in, because the provider of the auth method returned no usable response",
 				"method", m.Name, "error", provider.Err)
 		}
-	case errors.As(err, &refused):
+	case wasRefused:
 		if e.logLimit.Allow("refused a login: "+string(refused.Reason), m.Name) {
 			e.log.Warn("refused a login", "method", m.Name, "reason", redact.Text(err.Error()))
 		}

@@ -213,7 +213,7 @@ func (c *cluster) launch(a *harness.Agent) {
 	harness.Must(c.t, a.Launch())
 	c.await(a.Name+" to listen", func() error {
 		_, err := a.Get("/")
-		if status := (*harness.StatusError)(nil); errors.As(err, &status) {
+		if _, ok := errors.AsType[*harness.StatusError](err); ok {
 			return nil
 		}
 		return err

@@ -213,7 +213,7 @@ func (th *thief) hasNothing(others []*harness.Agent) {
 func cannotWrite(t *testing.T, a *harness.Agent) {
 	t.Helper()
 	_, err := a.Do("PUT", "/v1/kv/thief", nil)
-	if answer := (*harness.StatusError)(nil); !errors.As(err, &answer) {
+	if _, ok := errors.AsType[*harness.StatusError](err); !ok {
 		t.Errorf("%s writes a key: %v, want an error of its API", a.Name, err)
 	}
 }

@@ -192,8 +192,8 @@ func (st *Storage) dropDamagedLog(appliedIndex func() uint64, halt func(error)) 
 		lastCoveredIndex = min(snapshot.Index, appliedIndex())
 	}
 	err := st.files.keepFrom(lastCoveredIndex + 1)
-	var readErr *entryError
-	lostUnappliedEntry := errors.As(err, &readErr) && errors.Is(err, ErrCorrupt) && readErr.index > appliedIndex()
+	readErr, isReadErr := errors.AsType[*entryError](err)
+	lostUnappliedEntry := isReadErr && errors.Is(err, ErrCorrupt) && readErr.index > appliedIndex()
 	if lostUnappliedEntry {
 		halt(err)
 	}

@@ -178,7 +178,12 @@ func (e *Evictor) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
 }
 
 // nodeIn returns the node name in a line of wire.EvictReply.Rejoin, which has the form "name (reason)".
-func nodeIn(line string) string { return line[:max(strings.LastIndex(line, " ("), 0)] }
+func nodeIn(line string) string {
+	if node, _, found := strings.CutLast(line, " ("); found {
+		return node
+	}
+	return ""
+}
 
 // resultOf returns what an eviction has done, and which ways into the cluster are open for the machine now.
 func (e *Evictor) resultOf(goal *wire.Eviction) wire.EvictReply {
