@@ -45,7 +45,7 @@ func FuzzLogEntry(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m := newFSM(t)
 		m.ApplyBatch(randomLog(t, 4, 15))
-		before := snapshot(t, m)
+		before := allObjects(t, m)
 		halted := false
 		func() {
 			defer func() {
@@ -61,7 +61,7 @@ func FuzzLogEntry(f *testing.F) {
 			m.Apply(&raft.Log{Index: 99, Type: raft.LogCommand, Data: data})
 		}()
 		after := snapshot(t, m)
-		if halted && !bytes.Equal(before, after) {
+		if halted && !slices.Equal(before, allObjects(t, m)) {
 			t.Error("it has halted and changed something")
 		}
 		again := newFSM(t)
