@@ -106,9 +106,12 @@ func (a *Agent) openEncryptionReports(cfg *config.Config) {
 }
 
 // Encryption returns how agents encrypt their traffic, and a verdict on the cluster: see status.Reader.Read.
-func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, selfOnly bool) (*wire.EncryptionStatus, error) {
-	return a.status.Read(ctx, req, selfOnly)
+func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
+	return a.status.Read(ctx, req)
 }
+
+// OwnEncryption is like Encryption, and describes only this agent.
+func (a *Agent) OwnEncryption() *wire.EncryptionStatus { return a.status.Own() }
 
 // VerifyEncryption probes what the ports of every live member accept. It returns proof.ErrBusy if another call is running.
 func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error) {

@@ -55,7 +55,7 @@ func TestTagsOfALargePool(t *testing.T) {
 		return count
 	}
 	isStrict := func() bool {
-		status, err := clients[0].Encryption(t.Context(), wire.EncryptionRequest{}, false)
+		status, err := clients[0].Encryption(t.Context(), wire.EncryptionRequest{})
 		return err == nil && len(status.Rows) == len(all) && status.Verdict.Strict
 	}
 

@@ -80,7 +80,7 @@ func TestReloadsWhileLeaving(t *testing.T) {
 		joins.Add(1)
 	})
 	loop(func() { _, _ = m.VerifyEncryption(t.Context(), false) })
-	loop(func() { _, _ = m.Encryption(t.Context(), wire.EncryptionRequest{}, true) })
+	loop(func() { m.OwnEncryption() })
 	time.Sleep(1500 * time.Millisecond) // real time: the length of the load before the leave
 	if err := m.Leave(t.Context()); err != nil {
 		t.Error(err)

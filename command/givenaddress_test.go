@@ -178,9 +178,11 @@ func (*refuser) Keyring(context.Context, *wire.KeyringRequest) (*wire.KeyringRes
 	return nil, errRefused
 }
 
-func (*refuser) Encryption(context.Context, wire.EncryptionRequest, bool) (*wire.EncryptionStatus, error) {
+func (*refuser) Encryption(context.Context, wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
 	return nil, errRefused
 }
+
+func (*refuser) OwnEncryption() *wire.EncryptionStatus { return &wire.EncryptionStatus{} }
 
 type countingListener struct {
 	net.Listener

@@ -49,9 +49,11 @@ func (n *neighbour) Leave(context.Context) error {
 	return nil
 }
 
-func (n *neighbour) Encryption(context.Context, wire.EncryptionRequest, bool) (*wire.EncryptionStatus, error) {
+func (n *neighbour) Encryption(context.Context, wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
 	return &wire.EncryptionStatus{}, nil
 }
+
+func (n *neighbour) OwnEncryption() *wire.EncryptionStatus { return &wire.EncryptionStatus{} }
 
 // hasLeft reports whether the node was told to leave, over its local RPC or its API.
 func (n *neighbour) hasLeft() bool {

@@ -164,18 +164,21 @@ func (f *fake) RotateKeys(context.Context, string) (*wire.RotateKeysReply, error
 	return &wire.RotateKeysReply{Key: "8899aabbccddeeff", Agents: 3}, f.err
 }
 
-func (f *fake) Encryption(_ context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
+func (f *fake) Encryption(_ context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
 	f.servers.mu.Lock()
 	defer f.servers.mu.Unlock()
 	f.encryption = req
 	out := &wire.EncryptionStatus{Rows: []wire.EncryptionRow{{Node: "node-0", Datacenter: "dc1", Gossip: "ready"}}}
-	if self {
-		out.Rows[0].Note = "self"
-	}
 	if f.rows != nil {
 		out.Rows = f.rows
 	}
 	return out, f.err
+}
+
+func (f *fake) OwnEncryption() *wire.EncryptionStatus {
+	status, _ := f.Encryption(context.Background(), wire.EncryptionRequest{})
+	status.Rows[0].Note = "self"
+	return status
 }
 
 // serve runs an API until the test ends, and returns its address.

@@ -221,9 +221,12 @@ func keyring(ctx context.Context, c *session, h *requestHeader, req *wire.Keyrin
 }
 
 func encryption(ctx context.Context, c *session, h *requestHeader, req *encryptionRequest) (any, error) {
+	if req.Self {
+		return c.s.backend.OwnEncryption(), nil
+	}
 	query := wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly}
 	query.Token = c.s.tokenOrDefault(h)
-	return bodyOrError(c.s.backend.Encryption(ctx, query, req.Self))
+	return bodyOrError(c.s.backend.Encryption(ctx, query))
 }
 
 func verifyEncryption(ctx context.Context, c *session, h *requestHeader, req *verifyRequest) (any, error) {

@@ -146,15 +146,18 @@ func (f *fakeAgent) Keyring(_ context.Context, req *wire.KeyringRequest) (*wire.
 	return &wire.KeyringResponses{Responses: []*wire.KeyringResponse{res}}, nil
 }
 
-func (f *fakeAgent) Encryption(_ context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
+func (f *fakeAgent) Encryption(_ context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
 	f.called("encryption")
 	row := wire.EncryptionRow{Node: "node-a", Datacenter: req.Datacenter, Report: &wire.EncryptionReport{
 		LAN: wire.EncryptionGossip{Posture: "ready", Peers: []wire.EncryptionPeer{{Addr: "10.0.0.1", Plaintext: 7}}},
 	}}
-	if self {
-		row.Note = "self"
-	}
 	return &wire.EncryptionStatus{Rows: []wire.EncryptionRow{row}}, nil
+}
+
+func (f *fakeAgent) OwnEncryption() *wire.EncryptionStatus {
+	status, _ := f.Encryption(context.Background(), wire.EncryptionRequest{})
+	status.Rows[0].Note = "self"
+	return status
 }
 
 func (f *fakeAgent) VerifyDatacenter(_ context.Context, req wire.VerifyEncryptionRequest) (*proof.Report, error) {

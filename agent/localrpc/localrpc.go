@@ -73,8 +73,10 @@ type Backend interface {
 	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)
 	// CheckKeyRemoval returns the error with which Keyring would refuse to remove a key, in base64, for lack of a leader.
 	CheckKeyRemoval(ctx context.Context, key string) error
-	// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only this agent.
-	Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error)
+	// Encryption returns how the agents that req selects encrypt their traffic.
+	Encryption(ctx context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error)
+	// OwnEncryption is like Encryption, and describes only this agent.
+	OwnEncryption() *wire.EncryptionStatus
 	// VerifyEncryption probes what the ports of every live member accept.
 	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
 	// VerifyDatacenter asks a server of the datacenter in req to run VerifyEncryption.

@@ -26,7 +26,7 @@ func (tokenEcho) Keyring(_ context.Context, req *wire.KeyringRequest) (*wire.Key
 	return nil, errors.New(req.Token)
 }
 
-func (tokenEcho) Encryption(_ context.Context, req wire.EncryptionRequest, _ bool) (*wire.EncryptionStatus, error) {
+func (tokenEcho) Encryption(_ context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
 	return nil, errors.New(req.Token)
 }
 

@@ -104,7 +104,7 @@ func (u *UI) access(v *visit, subpath string) (any, error) {
 	case subpath == "who":
 		err = p.loadKeyPermissions(v, query.Get("q"))
 	case id != "":
-		err = p.show(v, id, query.Has("edit"), query.Has("delete"))
+		err = p.show(v, id, intent{edit: query.Has("edit"), delete: query.Has("delete")})
 	case query.Has("new") && p.MayChange:
 		p.Form = p.form(v, &aclObject{})
 	default:

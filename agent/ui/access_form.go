@@ -296,7 +296,7 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 	}
 	oldObject := &aclObject{Local: f.Local} // for a new object; Local selects the datacenter that gets the request
 	if f.ID != "" {
-		oldObject, err = p.read(v, p.Kind, f.ID, withoutFallback)
+		oldObject, err = p.read(v, p.Kind, f.ID, returnError)
 		if err != nil {
 			return err
 		}
@@ -311,7 +311,7 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 	unlessChanged := url.Values{"if-hash": {oldObject.Hash}} // since the read above
 	err = p.writeTarget(v, oldObject.Local).call(http.MethodPut, p.Kind.path(oldObject.Key()), unlessChanged, body, saved)
 	if statusOf(err) == http.StatusConflict {
-		if current, err := p.read(v, p.Kind, f.ID, withoutFallback); err == nil {
+		if current, err := p.read(v, p.Kind, f.ID, returnError); err == nil {
 			return p.conflict(current)
 		}
 	}

@@ -103,12 +103,17 @@ func (v *visit) object(kind aclKind, id string) (*aclObject, error) {
 	return o, json.Unmarshal(o.json, o)
 }
 
-// Values for the argument replicaOnError of read.
-const fallBackToReplica, withoutFallback = true, false
+// onPrimaryError says what read does if its request to the primary datacenter fails.
+type onPrimaryError uint8
+
+const (
+	returnError onPrimaryError = iota
+	returnReplica
+)
 
 // read returns an object from the datacenter that accepts writes to it, because a replica may be stale. That is the primary datacenter,
-// except for local tokens. If replicaOnError is set and the request to the primary fails, read returns the replica.
-func (p *accessPage) read(v *visit, kind aclKind, id string, replicaOnError bool) (*aclObject, error) {
+// except for local tokens.
+func (p *accessPage) read(v *visit, kind aclKind, id string, onError onPrimaryError) (*aclObject, error) {
 	replica, replicaErr := v.object(kind, id)
 	isLocalToken := replicaErr == nil && replica.Local
 	visitsPrimary := p.Primary == ""
@@ -117,7 +122,7 @@ func (p *accessPage) read(v *visit, kind aclKind, id string, replicaOnError bool
 	}
 	o, err := v.inDatacenter(p.Primary).object(kind, id)
 	isLocalToPrimary := err == nil && o.Local // such a token is not valid in the datacenter of the visit
-	useReplica := replicaOnError && err != nil && statusOf(err) != http.StatusNotFound
+	useReplica := onError == returnReplica && err != nil && statusOf(err) != http.StatusNotFound
 	if isLocalToPrimary || useReplica {
 		return replica, replicaErr
 	}
@@ -132,10 +137,13 @@ func (p *accessPage) writeTarget(v *visit, isLocalToken bool) *visit {
 	return v.inDatacenter(p.Primary)
 }
 
-// show loads an object with the roles and tokens that use it. It adds the confirmation of a deletion if confirmDelete is set, the form
-// if edit is set, and otherwise the object's rules. A visitor who may not make the change gets the rules instead.
-func (p *accessPage) show(v *visit, id string, edit, confirmDelete bool) (err error) {
-	p.Object, err = p.read(v, p.Kind, id, fallBackToReplica)
+// intent is what a visitor wants to do with an object. With neither field set, the visitor only looks at it.
+type intent struct{ edit, delete bool }
+
+// show loads an object with the roles and tokens that use it. It adds the confirmation of a deletion or the form, as the visitor wants,
+// and otherwise the object's rules. A visitor who may not make the change gets the rules instead.
+func (p *accessPage) show(v *visit, id string, wanted intent) (err error) {
+	p.Object, err = p.read(v, p.Kind, id, returnReplica)
 	if err != nil {
 		return err
 	}
@@ -146,11 +154,11 @@ func (p *accessPage) show(v *visit, id string, edit, confirmDelete bool) (err er
 	if err := p.readUsers(v, allRoles); err != nil {
 		return err
 	}
-	p.ConfirmDelete = confirmDelete && p.MayChange && !p.Object.Builtin()
+	p.ConfirmDelete = wanted.delete && p.MayChange && !p.Object.Builtin()
 	switch {
 	case p.ConfirmDelete:
 		p.Last = p.isNeededToManageACLs(v)
-	case edit && p.MayChange:
+	case wanted.edit && p.MayChange:
 		p.Last = p.isNeededToManageACLs(v)
 		p.Form = p.form(v, p.Object)
 	default:
@@ -251,13 +259,12 @@ func (p *accessPage) isNeededToManageACLs(v *visit) bool {
 
 // delete deletes an object, unless the object has changed since the visitor was asked to confirm.
 func (p *accessPage) delete(v *visit, id string) (string, error) {
-	o, err := p.read(v, p.Kind, id, withoutFallback)
+	o, err := p.read(v, p.Kind, id, returnError)
 	if err != nil {
 		return "", err
 	}
 	if o.Version() != v.r.PostForm.Get("version") {
-		const edit, confirmDelete = false, true
-		if err := p.show(v, id, edit, confirmDelete); err != nil {
+		if err := p.show(v, id, intent{delete: true}); err != nil {
 			return "", err
 		}
 		return "", formError{

@@ -337,6 +337,11 @@ func AppendInstances(b []byte, list []wire.CheckServiceNode, onlyPassing bool, l
 	if fails := func(i wire.CheckServiceNode) bool { return !allPass(i.Checks) }; onlyPassing && slices.ContainsFunc(list, fails) {
 		list = slices.DeleteFunc(slices.Clone(list), fails)
 	}
+	return AppendAllInstances(b, list, limit)
+}
+
+// AppendAllInstances is like AppendInstances, whatever the state of the checks.
+func AppendAllInstances(b []byte, list []wire.CheckServiceNode, limit int) ([]byte, error) {
 	return AppendUpTo(b, list, appendInstance, limit)
 }
 

@@ -140,6 +140,6 @@ func (l *light) isInCatalog() error { return l.seesHealthy(l.name, 2) }
 
 // encryption returns what the agent says of itself.
 func (l *light) encryption() wire.EncryptionRow {
-	status, _ := l.agent.Encryption(context.Background(), wire.EncryptionRequest{}, true) // it asks nobody, so it cannot fail
+	status := l.agent.OwnEncryption()
 	return status.Rows[0]
 }

@@ -35,16 +35,10 @@ type Call func(ctx context.Context, method string, args, reply any) error
 const secureGrace = time.Second
 
 // Read returns how agents encrypt their traffic, and a verdict on the cluster. req selects one datacenter or all
-// reachable datacenters. With selfOnly, the result covers only this agent. If no server answers, a client agent queries the
-// agents of its own datacenter directly, and marks the other datacenters as unreachable. Read returns an error
-// only if no query was possible.
-func (r *Reader) Read(ctx context.Context, req wire.EncryptionRequest, selfOnly bool) (*wire.EncryptionStatus, error) {
+// reachable datacenters. If no server answers, a client agent queries the agents of its own datacenter directly, and marks the other
+// datacenters as unreachable. Read returns an error only if no query was possible.
+func (r *Reader) Read(ctx context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
 	reply := &wire.EncryptionStatus{}
-	if selfOnly {
-		reply.Rows = []wire.EncryptionRow{r.Gatherer.Self()}
-		reply.Verdict = encryption.Judge(reply.Rows, time.Now())
-		return reply, nil
-	}
 	// Ask for the progress of "lictor secure" in the background, while the reports are collected.
 	progressCtx, cancelProgress := context.WithCancel(ctx)
 	defer cancelProgress()
@@ -57,6 +51,12 @@ func (r *Reader) Read(ctx context.Context, req wire.EncryptionRequest, selfOnly 
 	reply.Secure = <-progress
 	reply.Verdict = encryption.JudgeSecured(reply.Rows, reply.Secure, time.Now())
 	return reply, nil
+}
+
+// Own is like Read, and covers only this agent.
+func (r *Reader) Own() *wire.EncryptionStatus {
+	rows := []wire.EncryptionRow{r.Gatherer.Self()}
+	return &wire.EncryptionStatus{Rows: rows, Verdict: encryption.Judge(rows, time.Now())}
 }
 
 // SecureProgress asks the leader for the progress of "lictor secure". It returns nil if the command was never run, or

@@ -52,17 +52,17 @@ func (o *Objects[T]) Create(w http.ResponseWriter, r *handler.Request) error {
 		return handler.Errorf(http.StatusBadRequest, "%s", o.errCreateID)
 	}
 	mustBeNew := o.errCreateID != ""
-	return o.set(w, r, object, mustBeNew)
+	return o.set(w, r, &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew})
 }
 
-// set sends an object to the servers, and answers with the stored object. If the servers have dropped fields of the object, set
-// returns an error, and checkStored deletes the object again if it is new.
-func (o *Objects[T]) set(w http.ResponseWriter, r *handler.Request, object *T, mustBeNew bool) error {
+// set completes req, sends its object to the servers, and answers with the stored object. If the servers have dropped fields of the object,
+// set returns an error, and checkStored deletes the object again if it is new.
+func (o *Objects[T]) set(w http.ResponseWriter, r *handler.Request, req *wire.ACLSetRequest[T]) error {
 	ifHash, err := base64.StdEncoding.DecodeString(r.Params.Get("if-hash"))
 	if err != nil {
 		return handler.Errorf(http.StatusBadRequest, "?if-hash must be the Hash field of the object, URL-encoded")
 	}
-	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, IfHash: ifHash, Datacenter: r.DC(), WriteRequest: r.WithToken()}
+	req.IfHash, req.Datacenter, req.WriteRequest = ifHash, r.DC(), r.WithToken()
 	stored := new(T)
 	switch err := o.servers.Call(r, o.rpc.set, req, stored); {
 	case len(ifHash) > 0 && errors.Is(err, wire.ErrACLChanged):
@@ -94,8 +94,7 @@ func (o *Objects[T]) ByID(w http.ResponseWriter, r *handler.Request) error {
 	} else if *inBody != id {
 		return handler.Errorf(http.StatusBadRequest, "%s", idMismatchText(o.typeName))
 	}
-	const mustBeNew = false
-	return o.set(w, r, object, mustBeNew)
+	return o.set(w, r, &wire.ACLSetRequest[T]{Object: *object})
 }
 
 // idMismatchText returns the error text for a body whose ID differs from the ID in the path.

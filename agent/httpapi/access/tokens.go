@@ -74,8 +74,7 @@ func (a *API) TokenCreate(w http.ResponseWriter, r *handler.Request) error {
 	if isUpdateWithoutID := strings.HasSuffix(r.URL.Path, "/") && body.AccessorID != ""; isUpdateWithoutID {
 		return errOtherAccessor
 	}
-	const mustBeNew = true
-	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, &body.ACLToken, mustBeNew)
+	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, &wire.ACLSetRequest[wire.ACLToken]{Object: body.ACLToken, Create: true})
 }
 
 // refuseEmptyExpiration returns an error if a new token has an empty text as its lifetime. Elsewhere an empty duration counts as missing,
@@ -115,16 +114,14 @@ func (a *API) Token(w http.ResponseWriter, r *handler.Request) error {
 	}
 	t := &body.ACLToken
 	if original, ok := strings.CutSuffix(id, "/clone"); ok { // a clone takes only its description from the body
-		const mustBeNew = true
-		clone := &wire.ACLToken{AccessorID: original, Description: t.Description}
-		return a.tokenObjects(wire.MethodACLTokenClone).set(w, r, clone, mustBeNew)
+		clone := wire.ACLToken{AccessorID: original, Description: t.Description}
+		return a.tokenObjects(wire.MethodACLTokenClone).set(w, r, &wire.ACLSetRequest[wire.ACLToken]{Object: clone, Create: true})
 	}
 	if t.AccessorID != "" && t.AccessorID != id {
 		return errOtherAccessor
 	}
 	t.AccessorID = id
-	const mustBeNew = false
-	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, t, mustBeNew)
+	return a.tokenObjects(wire.MethodACLTokenSet).set(w, r, &wire.ACLSetRequest[wire.ACLToken]{Object: *t})
 }
 
 // expandedToken is a token with everything that it refers to.

@@ -164,8 +164,7 @@ func (a *API) encodeExecuted(enc reads.Encoders, reply *wire.PreparedQueryExecut
 func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {
 	nodes := wanAll(a.translates(reply.Datacenter), reply.Nodes, wanInstance)
 	b = apijson.AppendField(b, `{"Service":`, reply.Service)
-	const onlyPassing = false
-	b, err := apijson.AppendInstances(append(b, `,"Nodes":`...), nodes, onlyPassing, a.MaxResponse)
+	b, err := apijson.AppendAllInstances(append(b, `,"Nodes":`...), nodes, a.MaxResponse)
 	if err != nil {
 		return nil, err
 	}

@@ -139,9 +139,7 @@ func (a *API) AuthorityStatus(w http.ResponseWriter, r *handler.Request) error {
 		}
 		status.CAs = append(status.CAs, ca)
 	}
-	const thisAgentOnly = false
-	encryption, err := a.Agent.Encryption(r.Context(),
-		wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.WithToken()}, thisAgentOnly)
+	encryption, err := a.Agent.Encryption(r.Context(), wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.WithToken()})
 	if err != nil {
 		return handler.RPCError(err)
 	}

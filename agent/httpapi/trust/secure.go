@@ -15,37 +15,25 @@ import (
 
 // AgentEncryption answers with this agent's encryption, and its latest failures with peers.
 func (a *API) AgentEncryption(w http.ResponseWriter, r *handler.Request) error {
-	const thisAgentOnly = true
-	return a.writeEncryption(w, r, wire.EncryptionRequest{}, thisAgentOnly)
+	return r.WriteJSON(w, a.Agent.OwnEncryption())
 }
 
 // Encryption answers with the encryption of the agents in all datacenters, in one
-// with ?dc, or in this agent's own with ?local-only.
+// with ?dc, or in this agent's own with ?local-only. It adds the latest result of "encryption verify".
 func (a *API) Encryption(w http.ResponseWriter, r *handler.Request) error {
 	localOnly, err := localOnlyParam(r)
 	if err != nil {
 		return err
 	}
-	const thisAgentOnly = false
 	req := wire.EncryptionRequest{Datacenter: r.DC(), LocalOnly: localOnly, WriteRequest: r.WithToken()}
-	return a.writeEncryption(w, r, req, thisAgentOnly)
-}
-
-// writeEncryption answers with the encryption of this agent alone if thisAgentOnly is set. Otherwise it answers for the agents that req
-// selects, and adds the latest result of "encryption verify".
-func (a *API) writeEncryption(w http.ResponseWriter, r *handler.Request, req wire.EncryptionRequest, thisAgentOnly bool) error {
-	status, err := a.Agent.Encryption(r.Context(), req, thisAgentOnly)
+	status, err := a.Agent.Encryption(r.Context(), req)
 	if err != nil {
 		return handler.RPCError(err)
-	}
-	var verified *proof.Outcome
-	if !thisAgentOnly {
-		verified = a.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.Servers.Datacenter)))
 	}
 	return r.WriteJSON(w, struct {
 		*wire.EncryptionStatus
 		Verified *proof.Outcome `json:",omitempty"`
-	}{status, verified})
+	}{status, a.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.Servers.Datacenter)))})
 }
 
 // verifyByServer lets a server of a datacenter test the members of its pools.
@@ -101,24 +89,22 @@ func (a *API) Secure(w http.ResponseWriter, r *handler.Request) error {
 		summaries := handler.Convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
 		return r.WriteJSON(w, SecureStatus{summaries})
 	}
-	const allowLower = false
-	return a.setSecure(w, r, allowLower)
+	return a.setSecure(w, r, &wire.SecureSetRequest{})
 }
 
 // SecureLower sets a target that may be lower than what the cluster has reached.
 func (a *API) SecureLower(w http.ResponseWriter, r *handler.Request) error {
-	const allowLower = true
-	return a.setSecure(w, r, allowLower)
+	return a.setSecure(w, r, &wire.SecureSetRequest{Lower: true})
 }
 
-// setSecure sends the target in the body to the servers. allowLower permits a target below the step that the cluster has reached.
-func (a *API) setSecure(w http.ResponseWriter, r *handler.Request, allowLower bool) error {
+// setSecure completes req with the target in the body, and sends it to the servers.
+func (a *API) setSecure(w http.ResponseWriter, r *handler.Request, req *wire.SecureSetRequest) error {
 	var body struct {
 		Target, API string
 		Except      []string
 		Hold        bool
 	}
-	req := &wire.SecureSetRequest{Datacenter: r.DC(), Lower: allowLower, WriteRequest: r.WithToken()}
+	req.Datacenter, req.WriteRequest = r.DC(), r.WithToken()
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}

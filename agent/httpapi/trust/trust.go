@@ -28,8 +28,10 @@ type Agent interface {
 	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)
 	// RotateKeys changes the gossip key of all datacenters, if the token permits that.
 	RotateKeys(ctx context.Context, token string) (*wire.RotateKeysReply, error)
-	// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only this agent.
-	Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error)
+	// Encryption returns how the agents that req selects encrypt their traffic.
+	Encryption(ctx context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error)
+	// OwnEncryption is like Encryption, and describes only this agent.
+	OwnEncryption() *wire.EncryptionStatus
 	// VerifyEncryption probes what the ports of every live member of the LAN pool accept,
 	// and of the WAN pool unless lanOnly is set. The error may be proof.ErrBusy.
 	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
