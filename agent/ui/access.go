@@ -244,7 +244,7 @@ func (p *accessPage) loadKeyPermissions(v *visit, key string) error {
 	}
 	if err := v.get(permittedPath, query, &p.Permitted); err != nil {
 		if errors.Is(err, wire.ErrNoMethod) {
-			return failure{statusOf(err), "The servers cannot list who has access to a key, because they run Consul or an older release of Lictor."}
+			return failure{statusOf(err), "The servers cannot list who has access to a key, because they run Consul."}
 		}
 		return err
 	}

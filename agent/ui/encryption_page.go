@@ -233,11 +233,11 @@ func refusals(rows []wire.EncryptionRow) []*refusal {
 }
 
 // actOnEncryption answers the forms of the Encryption page.
-func (u *UI) actOnEncryption(v *visit, subpath string) (string, error) {
+func (u *UI) actOnEncryption(v *visit, _ string) (string, error) {
 	if v.r.PostForm.Has("format") {
 		return "", u.downloadReport(v)
 	}
-	return u.prove(v, subpath)
+	return u.prove(v)
 }
 
 // reportFormats has the formats of the report, by the extension of the file.
@@ -267,7 +267,7 @@ func (u *UI) downloadReport(v *visit) error {
 }
 
 // prove tests the ports of all agents, as "lictor encryption verify" does.
-func (u *UI) prove(v *visit, _ string) (string, error) {
+func (u *UI) prove(v *visit) (string, error) {
 	if err := v.call(http.MethodPut, "/v1/operator/encryption/verify", nil, "", nil); err != nil {
 		return "", err
 	}

@@ -179,3 +179,12 @@ func TestPagesOfALargePool(t *testing.T) {
 	wants(t, ask(u, near, "GET", "", nil, nil), "All traffic between agents in dc1 is encrypted", "The agents reported this 1h3")
 	wants(t, ask(u, near, "GET", "nodes/c1", nil, nil), "gossip strict, RPC strict, reported 1h3", "5 Mar 2131")
 }
+
+// The form that tests the agents leads to the result, in the same datacenter.
+func TestProofLeadsToItsResult(t *testing.T) {
+	u, _ := pagesOf(t, map[string]string{"PUT /v1/operator/encryption/verify": "{}"})
+	w := ask(u, near, "POST", "encryption?dc=dc2", url.Values{}, nil)
+	if w.Code != http.StatusSeeOther || w.Header().Get("Location") != "/ui/encryption?dc=dc2#proof" {
+		t.Errorf("%d %s", w.Code, w.Header())
+	}
+}

@@ -26,7 +26,8 @@ func TestMaintenanceIsNoOutage(t *testing.T) {
 		{"Node":"c1","CheckID":"_node_maintenance","Status":"critical","Notes":"new disk"}]`
 	const node = `{"Node":"c1","Services":[{"ID":"web","Service":"web"}],"Checks":` + checks + `}`
 	u, a := pagesOf(t, twoDatacenters())
-	a.answers["GET /v1/health/failing"] = `{"Nodes":[{"Node":"c1","Status":"critical","Checks":` + checks + `}],"Services":[{"Service":"web","Status":"critical","Instances":2,"Failing":1,"Checks":` + checks + `}]}`
+	marked := strings.ReplaceAll(checks, `"Status"`, `"Maintenance":true,"Status"`) // as in every list of what fails
+	a.answers["GET /v1/health/failing"] = `{"Nodes":[{"Node":"c1","Status":"critical","Checks":` + marked + `}],"Services":[{"Service":"web","Status":"critical","Instances":2,"Failing":1,"Checks":` + marked + `}]}`
 	a.answers["GET /v1/internal/ui/nodes"], a.answers["GET /v1/internal/ui/node/c1"] = "["+node+"]", node
 	a.answers["GET /v1/health/service/web"] = `[{"Node":{"Node":"c1"},"Service":{"ID":"web"},"Checks":` + checks + `}]`
 	a.answers["GET /v1/internal/ui/services"] = `[{"Name":"web","InstanceCount":2,"InstancesPassing":1,"InstancesCritical":1,"InstancesMaintenance":1}]`
@@ -62,8 +63,4 @@ func TestMaintenanceHidesNoOutage(t *testing.T) {
 	w := ask(u, near, "GET", "", nil, nil)
 	wants(t, w, "1 service is not healthy", `<span class="state fair">warning</span> 1 of 40 instances`, "and 30 in maintenance", "slow", "new switch")
 	lacks(t, w, ` bad"`)
-
-	// An older server does not say whether the checks that it has left out are about maintenance.
-	a.answers["GET /v1/health/failing"] = `{"Services":[{"Service":"web","Status":"critical","MoreChecks":1,"Checks":[{"Node":"c1","CheckID":"_node_maintenance","Status":"critical"}]}]}`
-	wants(t, ask(u, near, "GET", "", nil, nil), "1 service is not healthy")
 }

@@ -69,14 +69,7 @@ func (t unhealthy) Class() string { return stateClasses[t.Status] }
 // because of maintenance mode. An entry with both kinds of checks is an outage, and keeps only the unplanned checks.
 func separateMaintenance(all []unhealthy) (outages, planned []unhealthy) {
 	for _, t := range all {
-		// Older servers do not mark the checks that maintenance mode covers. If such a server has left out some checks of a service,
-		// an unplanned failure may be among them.
-		markedByServer := slices.ContainsFunc(t.Checks, func(c wire.FailingCheck) bool { return c.Maintenance })
-		mayHideOutage := t.Service != "" && t.MoreChecks > 0 && !markedByServer
-
-		checks := checksOf(t.Trouble)
-		markMaintenance(checks)
-		t.Checks = convert(failing(checks), func(c check) wire.FailingCheck { return c.FailingCheck })
+		t.Checks = convert(failing(checksOf(t.Trouble)), func(c check) wire.FailingCheck { return c.FailingCheck })
 		t.Failing -= t.Maintenance
 
 		unplanned := t.Outage() // t without the checks that maintenance mode covers
@@ -84,7 +77,7 @@ func separateMaintenance(all []unhealthy) (outages, planned []unhealthy) {
 		allChecksPlanned := unplanned.Status == ""
 		allInstancesPlanned := t.Maintenance > 0 && t.Failing == 0
 		switch {
-		case mayHideOutage || allChecksUnplanned:
+		case allChecksUnplanned:
 			outages = append(outages, t)
 		case allChecksPlanned || allInstancesPlanned:
 			planned = append(planned, t.asMaintenance())

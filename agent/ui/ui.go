@@ -103,8 +103,7 @@ func New(cfg Config) *UI {
 	u := &UI{cfg: cfg, sessions: sessions{onLimit: cfg.OnLimit}}
 	rand.Read(u.formKey[:])
 	u.pages = []*page{
-		{Name: "", Title: "Overview", load: withoutSubpages(u.overview), act: u.prove,
-			watch: watchFailing, live: true, guide: "outages.md"},
+		{Name: "", Title: "Overview", load: withoutSubpages(u.overview), watch: watchFailing, live: true, guide: "outages.md"},
 		{Name: "services", Title: "Services", load: u.services, watch: watchServices, live: true, guide: "services.md"},
 		{Name: "nodes", Title: "Nodes", load: u.nodes, watch: watchNodes, live: true, guide: "maintenance.md"},
 		{Name: "cluster", Title: "Cluster", load: withoutSubpages(u.cluster), watch: watchNodes, live: true, guide: "servers.md"},

@@ -300,14 +300,6 @@ func TestWayBackFromAnotherDatacenter(t *testing.T) {
 	}
 }
 
-// The front page once showed the encryption. Its form may still be open somewhere.
-func TestOldFormOfTheFrontPage(t *testing.T) {
-	u, _ := pagesOf(t, map[string]string{"PUT /v1/operator/encryption/verify": "{}"})
-	if w := ask(u, near, "POST", "?dc=dc2", url.Values{}, nil); w.Code != http.StatusSeeOther || w.Header().Get("Location") != "/ui/encryption?dc=dc2#proof" {
-		t.Errorf("%d %s", w.Code, w.Header())
-	}
-}
-
 func TestNodePage(t *testing.T) {
 	u, a := pagesOf(t, small())
 	a.answers["GET /v1/internal/ui/node/c1"] = `{"Node":"c1","Address":"192.0.2.2","Meta":{"rack":"7","consul-version":"1.2.3"},"Services":[{"ID":"web-1","Service":"web","Port":80},{"ID":"db","Service":"db"}],
