@@ -230,7 +230,7 @@ func TestAccessControlAPI(t *testing.T) {
 	}
 }
 
-// Servers of an older Consul skip fields without a word. The client hears of that, and a new object is deleted again.
+// A Consul server skips unknown fields without a word. The client hears of that, and a new object is deleted again.
 func TestFieldsThatServersDrop(t *testing.T) {
 	f := controlled(t, 1)
 	f.servers.acl = aclServers

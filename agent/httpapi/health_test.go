@@ -49,7 +49,7 @@ func TestHealthServicePassesOnOrEncodes(t *testing.T) {
 			}
 		}
 		if json, plain := s.count("Health.ServiceNodesJSON"), s.count("Health.ServiceNodes"); json != len(urls)+1 || plain != len(urls) {
-			t.Errorf("with old servers: %d encoded answers, %d plain ones", json, plain)
+			t.Errorf("with Consul servers: %d encoded answers, %d plain ones", json, plain)
 		}
 		time.Sleep(time.Minute + time.Second) // the API remembers for a minute that a method is missing
 		s.refuse = nil

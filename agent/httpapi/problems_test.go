@@ -44,22 +44,22 @@ func TestFailingWithoutAnAnswer(t *testing.T) {
 	for name, row := range map[string]struct {
 		server serf.MemberStatus // of the only one in gossip
 		err    error             // of each call; nil hangs
-		older  bool              // the servers lack Health.Servers
+		consul bool              // the servers lack Health.Servers
 		hidden bool              // the token cannot be looked up
 		query  string
 		kind   wire.ProblemKind
 		says   string
 		words  wire.Error // of the error without ?explain, if not ErrNoServers
 	}{
-		"no server":            {err: wire.ErrNoServers, kind: wire.ProblemNoServer, says: "lictor join"},
-		"all have left":        {server: serf.StatusLeft, err: wire.ErrNoServers, kind: wire.ProblemNoServer},
-		"all have failed":      {server: serf.StatusFailed, err: wire.ErrNoServers, kind: wire.ProblemUnreachable, says: "Known servers: s1."},
-		"refused":              {server: serf.StatusAlive, err: refused, kind: wire.ProblemUnreachable, says: "RPC port"},
-		"all hang":             {server: serf.StatusAlive, kind: wire.ProblemUnreachable, says: "Known servers: s1."},
-		"hidden servers":       {server: serf.StatusAlive, err: refused, hidden: true, kind: wire.ProblemUnreachable, says: "cannot check it"},
-		"another datacenter":   {err: far, query: "dc=dc2", kind: wire.ProblemUnreachable, says: "datacenter dc2", words: far},
-		"older, and they wait": {older: true, kind: wire.ProblemNoLeader, words: wire.ErrNoLeader},
-		"older, and no leader": {err: rpc.RemoteError(wire.ErrNoLeader), older: true, kind: wire.ProblemNoLeader, words: wire.ErrNoLeader},
+		"no server":             {err: wire.ErrNoServers, kind: wire.ProblemNoServer, says: "lictor join"},
+		"all have left":         {server: serf.StatusLeft, err: wire.ErrNoServers, kind: wire.ProblemNoServer},
+		"all have failed":       {server: serf.StatusFailed, err: wire.ErrNoServers, kind: wire.ProblemUnreachable, says: "Known servers: s1."},
+		"refused":               {server: serf.StatusAlive, err: refused, kind: wire.ProblemUnreachable, says: "RPC port"},
+		"all hang":              {server: serf.StatusAlive, kind: wire.ProblemUnreachable, says: "Known servers: s1."},
+		"hidden servers":        {server: serf.StatusAlive, err: refused, hidden: true, kind: wire.ProblemUnreachable, says: "cannot check it"},
+		"another datacenter":    {err: far, query: "dc=dc2", kind: wire.ProblemUnreachable, says: "datacenter dc2", words: far},
+		"Consul, and they wait": {consul: true, kind: wire.ProblemNoLeader, words: wire.ErrNoLeader},
+		"Consul, and no leader": {err: rpc.RemoteError(wire.ErrNoLeader), consul: true, kind: wire.ProblemNoLeader, words: wire.ErrNoLeader},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -70,9 +70,9 @@ func TestFailingWithoutAnAnswer(t *testing.T) {
 				}
 				a = withBackend(t, a, intercepted{f, func(ctx context.Context, method string, _, _ any) (bool, error) {
 					switch {
-					case row.older && method == wire.MethodHealthServers:
+					case row.consul && method == wire.MethodHealthServers:
 						return true, wire.ErrNoMethod
-					case row.older && method == wire.MethodStatusLeader:
+					case row.consul && method == wire.MethodStatusLeader:
 						return true, nil
 					case row.err == nil:
 						<-ctx.Done()

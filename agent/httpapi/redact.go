@@ -17,7 +17,7 @@ import (
 )
 
 // This file decides what the logs show of a URL. Secrets get into URLs by mistake: people confuse the secret of a token with its
-// accessor ID, search for a secret, misspell a path or a parameter, or use a program for an old release of Consul, whose paths
+// accessor ID, search for a secret, misspell a path or a parameter, or use a program for Consul's legacy ACL API, whose paths
 // contain secrets. In the names below, "public" means that possible secrets are hidden.
 
 // paramKind says which values of a parameter the logs show.

@@ -34,7 +34,7 @@ func TestSecretsInURLsStaySecret(t *testing.T) {
 		"/v1/acl/policy/%s", "/v1/acl/token/%s", "/v1/acl/token/%s/clone", "/v1/acl/%%74oken/%s", "/v1/acl/token//%s", "/v1/query//%s", "/v1/authority/join-token/%s", "/v1/agent/token/default/%s", "/v1/agent/token/%s",
 		// Whoever knows the ID of a query without a name may use it.
 		"/v1/query/%s", "/v1/query/%s/execute", "/v1/query/%s/explain",
-		// Old programs for Consul, and mistakes.
+		// Programs for Consul's legacy ACL API, and mistakes.
 		"/v1/acl/info/%s", "/v1/acl/destroy/%s", "/v1/acl/clone/%s", "/v1/ACL/token/%s", "/v1//acl/token/%s", "/acl/token/%s", "/v1/acl/tokens/%s", "/v1/token/%s",
 		"/v1/acl/oidc/callback?code=%s", "/v1/acl/oidc/callback?state=x&id_token=%s", "/v1/acl/login?BearerToken=%s", "/v1/acl/tokens?filter=SecretID==%s", "/v1/acl/token/self?secret=%s",
 		"/v1/kv/a?tokn=%s", "/ui/access?code=%s", "/ui/dc1/acls/%s", "/ui/dc1/acls/tokens/%s",

@@ -136,7 +136,7 @@ func newAccessPage(v *visit, kind aclKind) *accessPage {
 	}
 	var answers []wire.ACLAuthorization
 	err = v.call(http.MethodPost, authorizePath, nil, `[{"Resource":"acl","Access":"write"}]`, &answers)
-	answeredNo := len(answers) == 1 && !answers[0].Allow // old servers of Consul do not answer this question
+	answeredNo := len(answers) == 1 && !answers[0].Allow // a Consul server may lack the method, and then gives no answer
 	refused := denied(err) || answeredNo
 	p.MayChange = !refused
 	return p

@@ -13,7 +13,7 @@ import (
 type lockSession struct {
 	ID, Name, Node, TTL, Behavior string
 	LockDelay                     time.Duration
-	NodeChecks, Checks            []string // older servers have only Checks
+	NodeChecks, Checks            []string // a session that Consul before 1.7 has created has only Checks
 	ServiceChecks                 []struct{ ID string }
 	LockedKeys                    []string // those that the visitor may see; nil if the servers do not tell
 }

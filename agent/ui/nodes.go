@@ -51,7 +51,7 @@ func (n *node) nodeChecks() []check {
 }
 
 // version returns the Consul release that the agent runs or is compatible with, according to the catalog. It returns "" for
-// old agents, which do not register their version.
+// a node without the metadata consul-version, which early releases of Consul do not register.
 func (n *node) version() string {
 	if level := n.Meta["consul-version"]; level != "" {
 		return "API " + level

@@ -10,7 +10,7 @@ import (
 	"lictor/rpc/wire/releases"
 )
 
-// Servers of an older Consul silently drop the fields of a request that they do not know. This agent cannot tell beforehand,
+// A Consul server silently drops the fields of a request that its release does not know. This agent cannot tell beforehand,
 // because a server of another datacenter may answer. So it compares the stored object with the request.
 
 // checkStored returns an error if the servers have dropped fields of the request when they stored the object. If the object is new,

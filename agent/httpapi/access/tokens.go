@@ -40,7 +40,7 @@ func (a *API) Tokens(w http.ResponseWriter, r *handler.Request) error {
 	}
 	tokens := make([]tokenWithUse, 0, len(reply.Objects))
 	for _, t := range reply.Objects {
-		if req.ServiceName == "" || t.HasService(req.ServiceName) { // older servers of Consul ignore ServiceName
+		if req.ServiceName == "" || t.HasService(req.ServiceName) { // a Consul server may ignore ServiceName
 			tokens = append(tokens, withUse(t, reply.Uses[t.AccessorID]))
 		}
 	}

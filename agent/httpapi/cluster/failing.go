@@ -186,8 +186,8 @@ const (
 	maxFailingReads       = 5               // attempts of failingChecks to get two reads that agree
 )
 
-// gatherFailing is the fallback of readFailing for servers of Consul and older servers of Lictor, which lack the method. It reads
-// the failing checks, and then all instances of the failing services in order to count them.
+// gatherFailing is the fallback of readFailing for Consul servers, which lack the method. It reads the failing checks,
+// and then all instances of the failing services in order to count them.
 func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedFailing, error) {
 	if req.MinQueryIndex > 0 {
 		a.waitForFailing(ctx, req)

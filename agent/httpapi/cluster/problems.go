@@ -30,8 +30,8 @@ const (
 	lastResortHeadStart = lastResortTimeout / 4
 )
 
-// askProblems returns the problems of the cluster. The call is routed like a write. With older servers and servers of Consul, it
-// finds out only whether a leader answers.
+// askProblems returns the problems of the cluster. The call is routed like a write. With Consul servers, it finds out only
+// whether a leader answers.
 //
 // If no server or no leader answers, askProblems returns that as a problem, and not as an error.
 func (a *API) askProblems(ctx context.Context, r *handler.Request) (*wire.ServerProblems, error) {

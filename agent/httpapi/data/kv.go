@@ -61,7 +61,7 @@ func encodeEntries(enc reads.Encoders, reply *wire.IndexedDirEntries) (*reads.An
 }
 
 func (a *API) kvKeys(w http.ResponseWriter, r *handler.Request, prefix string) error {
-	separator := cmp.Or(r.Params.Get("separator"), r.Params.Get("seperator")) // older clients use the second spelling
+	separator := cmp.Or(r.Params.Get("separator"), r.Params.Get("seperator")) // Consul accepts the second spelling too
 	req := &wire.KeyListRequest{Datacenter: r.DC(), Prefix: prefix, Seperator: separator}
 	if err := a.Servers.ParseOptions(r, handler.PlainRead, req.Options()); err != nil {
 		return err
