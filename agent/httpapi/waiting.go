@@ -34,7 +34,7 @@ func (a *API) serveWaiting(w *timedWriter, r *handler.Request, row *compiledRout
 	// Two things cancel the handler with ErrNewRights: a new default token, and new rights of a token that this agent checks itself.
 	stopWatchingDefault := context.AfterFunc(r.TokenContext(), func() { cancel(handler.ErrNewRights) })
 	keptUntil := ctx
-	if a.agentAuthorizes(r, row) {
+	if a.agentAuthorizes(row) {
 		c, err := r.Caller()
 		if err != nil {
 			stopWatchingDefault()
@@ -77,8 +77,8 @@ func (a *API) answerWithCurrentRights(w http.ResponseWriter, r *handler.Request,
 	return a.authorizeAndHandle(w, r, row)
 }
 
-// agentAuthorizes reports whether this agent authorizes a request, and not the servers.
-func (a *API) agentAuthorizes(r *handler.Request, row *compiledRoute) bool {
+// agentAuthorizes reports whether this agent authorizes the requests of a route, and not the servers.
+func (a *API) agentAuthorizes(row *compiledRoute) bool {
 	by := row.right.by
 	byAgent := by == agentDecides || by == handlerDecides
 	return a.cfg.Backend.AccessControl().Enabled && byAgent
