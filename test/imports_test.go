@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"io/fs"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -157,6 +159,25 @@ func TestImportsOfOtherProgramsNeedNoReplace(t *testing.T) {
 	}
 	if slices.Contains(strings.Fields(string(out)), "github.com/hashicorp/go-metrics/compat") {
 		t.Error("gossip, rpc or tlsutil depends on go-metrics/compat, probably through Raft")
+	}
+}
+
+func TestPackagesHaveAtMost40Files(t *testing.T) {
+	t.Parallel()
+	out, err := exec.Command("go", "list", "-f", "{{.Dir}}", "lictor/...").Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	for line := range strings.Lines(string(out)) {
+		dir := strings.TrimSpace(line)
+		files, err := fs.Glob(os.DirFS(dir), "*.go")
+		if err != nil {
+			t.Fatal(err)
+		}
+		files = slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") })
+		if len(files) > 40 {
+			t.Errorf("%s has %d files besides its tests: merge those that do one job, or divide the package", dir, len(files))
+		}
 	}
 }
 
