@@ -46,7 +46,7 @@ func (m *Migration) invite(ctx context.Context, clients []leftClient) error {
 		}
 	}
 	if err := m.WriteNotes(ctx, append(changes, state.MetadataChange{Key: LeftBehindKey})...); err != nil {
-		return fmt.Errorf("invite the clients that lictor secure has left behind: %w", err)
+		return fmt.Errorf("invite the clients that were left behind: %w", err)
 	}
 	return nil
 }
