@@ -305,7 +305,7 @@ func TestCallsOutlastAPauseOfAllServers(t *testing.T) {
 }
 
 // lossy returns the delay of a packet if a fifth of all are lost, at most maxLosses times in a row. TCP sends them again at a steady
-// pace: see retransmitSteadily.
+// pace: see socket.RetransmitSteadily.
 func lossy(maxLosses int) func() time.Duration {
 	random := expect.Random(1)
 	return func() time.Duration {

@@ -14,7 +14,7 @@ const (
 	SharedSize = 64 << 10
 )
 
-// sharedBuffers is a pool of buffers of sharedBufferSize bytes.
+// sharedBuffers is a pool of buffers of SharedSize bytes.
 var sharedBuffers = sync.Pool{New: func() any { return new([SharedSize]byte) }}
 
 // Grow returns b with room for n more bytes.
@@ -32,7 +32,7 @@ func Grow(b []byte, n int) []byte {
 }
 
 // Shrink returns b with length zero if b is small. For a larger buffer it returns nil, after it has put the buffer back
-// into sharedBuffers if its capacity is sharedBufferSize.
+// into sharedBuffers if its capacity is SharedSize.
 func Shrink(b []byte) []byte {
 	if cap(b) <= MaxIdle {
 		return b[:0]

@@ -91,7 +91,7 @@ const emptyMap = 0x80
 // needs to write into it directly.
 type outBuf struct {
 	b []byte
-	// reserve, if not nil, is called before b grows beyond sharedBufferSize.
+	// reserve, if not nil, is called before b grows beyond buffer.SharedSize.
 	reserve func(n int) error
 	err     error // the error of reserve; the encoder would keep only its text
 }

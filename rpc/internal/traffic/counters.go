@@ -357,7 +357,7 @@ func (tc *Counters) Traffic() rpc.Traffic {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
 	t := rpc.Traffic{Since: tc.since, Total: tc.total, Peers: make(map[netip.Addr]rpc.Counts, len(tc.peers))}
-	t.Open = rpc.Open{tc.open[Plaintext], tc.open[Unverified], tc.open[Verified]}
+	t.Open = rpc.Open{Plaintext: tc.open[Plaintext], Unverified: tc.open[Unverified], Verified: tc.open[Verified]}
 	for key, e := range tc.peers {
 		// Show an IPv6 network under the address that was seen last, unless that address has an entry of its own.
 		if e.lastAddr != key && tc.peers[e.lastAddr] == nil {
