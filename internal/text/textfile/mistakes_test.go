@@ -66,8 +66,8 @@ func TestHCLMistakes(t *testing.T) {
 	})
 }
 
-// jsontext promises only that an error is at or after its offset. We rely on the exact offset: that of the wrong character, or of the
-// backslash of a wrong escape.
+// What we rely on in jsontext: the offset of an error is that of the wrong character, or of the backslash of a wrong escape.
+// Why: it promises only that the error is at or after the offset, and does not export the kinds of its errors.
 func TestJSONMistakes(t *testing.T) {
 	checkMistakes(t, textfile.JSONMistake, map[string]string{
 		"{\"a\": {\n\"b\": \"}\"}":  "1:1 this { has no closing brace",
