@@ -1,12 +1,9 @@
 package upgrade
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -108,38 +105,4 @@ func runningServers(c *harness.Cluster) (servers []*harness.Agent) {
 		}
 	}
 	return servers
-}
-
-// storedTrust describes an agent's statements.json. The test reads the file itself, because today's program knows no forks.
-type storedTrust struct {
-	number         uint64
-	servers, forks int
-}
-
-func storedTrustOf(a *harness.Agent) (storedTrust, error) {
-	var file struct {
-		Current string
-		Forks   []any
-	}
-	var statement struct {
-		Number  uint64
-		Servers []any
-	}
-	text, err := os.ReadFile(filepath.Join(a.DataDir(), "authority", "statements.json"))
-	err = errors.Join(err, json.Unmarshal(text, &file))
-	err = errors.Join(err, json.Unmarshal([]byte(file.Current), &statement))
-	return storedTrust{statement.Number, len(statement.Servers), len(file.Forks)}, err
-}
-
-// awaitTrust waits until the stored trust of each running client meets a condition.
-func awaitTrust(t *testing.T, c *harness.Cluster, what string, ok func(storedTrust) bool) {
-	t.Helper()
-	harness.Await(t, "the clients to store "+what, func() error {
-		for _, a := range c.Running() {
-			if trust, err := storedTrustOf(a); !a.Server && (err != nil || !ok(trust)) {
-				return fmt.Errorf("%s has %+v (error: %v)", a.Name, trust, err)
-			}
-		}
-		return nil
-	})
 }

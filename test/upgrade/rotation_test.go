@@ -53,7 +53,7 @@ func upgradeDuringRotation(t *testing.T, old string, order []string) {
 	watching, stopWatching := context.WithCancel(t.Context())
 	defer stopWatching()
 	go first.Request(watching, http.MethodPut, "/v1/operator/keyring/rotate", nil)
-	awaitKeys(t, first, before.key, 1)
+	awaitKeys(t, first, before.Key, 1)
 	stopWatching()
 
 	for _, name := range order {
@@ -64,14 +64,14 @@ func upgradeDuringRotation(t *testing.T, old string, order []string) {
 		a.Wrap()
 		harness.Must(t, a.Return())
 		harness.AwaitVoters(t, first, 3)
-		awaitKeys(t, a, before.key, 1) // no leader has gone on without the client
+		awaitKeys(t, a, before.Key, 1) // no leader has gone on without the client
 	}
 
 	harness.Must(t, os.RemoveAll(keyring))
 	harness.Must(t, os.Rename(keyring+".aside", keyring))
 	after := awaitSameEncryption(t, c, before)
 	for _, a := range c.Agents() {
-		awaitKeys(t, a, after.key, 0)
+		awaitKeys(t, a, after.Key, 0)
 	}
 	harness.Await(t, "all agents to need only the new CA", func() error {
 		_, err := first.Do(http.MethodPut, "/v1/authority/finish", nil)
