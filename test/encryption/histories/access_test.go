@@ -48,8 +48,8 @@ func denyByDefault(tokens harness.Keys) harness.Keys {
 }
 
 // settings returns the settings that all servers have. Each client has its own.
-func (a *accessControl) settings(server bool) harness.Keys {
-	if !server {
+func (a *accessControl) settings(r role) harness.Keys {
+	if r == asClient {
 		return nil
 	}
 	tokens := harness.Keys{"agent": a.management}

@@ -62,7 +62,20 @@ type machine struct {
 	token tokenNeed
 }
 
-const asServer, asClient = true, false
+// role says whether a machine is a client or a server.
+type role int
+
+const (
+	asClient role = iota
+	asServer
+)
+
+func (m *machine) role() role {
+	if m.Server {
+		return asServer
+	}
+	return asClient
+}
 
 func newHistory(t *testing.T, seed uint64, clocks *harness.Clocks) *history {
 	h := &history{t: t, cluster: harness.NewChecked(t), random: rand.New(rand.NewPCG(seed, 0)), clocks: clocks, began: time.Now()}
@@ -155,36 +168,36 @@ func (h *history) await(what string, ok func() error) {
 }
 
 // newMachine configures an agent, and does not start it.
-func (h *history) newMachine(name string, server bool) *machine {
+func (h *history) newMachine(name string, r role) *machine {
 	add := h.cluster.AddClient
-	if server {
+	if r == asServer {
 		add = h.cluster.AddServer
 	}
 	a := add(name)
 	a.Alone = true
 	a.Set(harness.SteadyLeader)
 	a.Set(harness.QuickProbes)
-	a.Set(harness.Keys{"leave_on_terminate": !server})
-	if server {
+	a.Set(harness.Keys{"leave_on_terminate": r == asClient})
+	if r == asServer {
 		a.Set(harness.Keys{"autopilot": harness.Keys{"server_stabilization_time": "100ms"}, "retry_interval_wan": "500ms"})
 		a.Set(harness.Keys{"server_rejoin_age_max": "87600h"}) // by default, a server refuses to start after a jump of a week
 	}
 	if h.access != nil {
-		a.Set(h.access.settings(server))
+		a.Set(h.access.settings(r))
 	}
 	harness.Must(h.t, os.MkdirAll(a.Dir, 0o700))
 	return &machine{Agent: a, admittedAt: h.nextMoment()}
 }
 
-func (h *history) newName(server bool) string {
-	if server {
+func (h *history) newName(r role) string {
+	if r == asServer {
 		return fmt.Sprint("s", h.nextSerial())
 	}
 	return fmt.Sprint("c", h.nextSerial())
 }
 
-func (h *history) newMember(server bool) *machine {
-	m := h.newMachine(h.newName(server), server)
+func (h *history) newMember(r role) *machine {
+	m := h.newMachine(h.newName(r), r)
 	h.members = append(h.members, m)
 	return m
 }
@@ -234,11 +247,11 @@ func (h *history) createWithSecure(servers int) {
 }
 
 // admit starts a new machine with a join token. Its later starts have none.
-func (h *history) admit(server bool) *machine {
+func (h *history) admit(r role) *machine {
 	servers := h.presentServers()
-	m := h.newMember(server)
+	m := h.newMember(r)
 	h.record("admit %s", m.Name)
-	if !server {
+	if r == asClient {
 		m.Set(checksCallers)
 		m.seen.refuses = map[*theft]bool{}
 	}

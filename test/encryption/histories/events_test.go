@@ -133,7 +133,7 @@ func (h *history) restoreSnapshot(server *machine) {
 
 func (h *history) rename(m *machine) {
 	h.stopOrKill(m)
-	name := h.newName(m.Server)
+	name := h.newName(m.role())
 	h.record("rename %s to %s", m.Name, name)
 	m.formerNames, m.Name = append(m.formerNames, m.Name), name
 	h.start(m)
@@ -212,7 +212,7 @@ func (h *history) startAbsent() {
 func (h *history) finish() {
 	h.startAbsent()
 	for _, thief := range h.thieves {
-		h.stopThieves(thief.Server)
+		h.stopThieves(thief.role())
 		h.startThief(thief)
 		h.checkPromises()
 	}

@@ -19,7 +19,7 @@ func (h *history) evict(victim *machine) {
 	if h.remote != nil && h.oneIn(2) {
 		h.stopOrKill(h.remote)
 	}
-	h.stopThieves(victim.Server)
+	h.stopThieves(victim.role())
 	awaited := h.awaitedBy(victim)
 	thief := h.steal(victim)
 	server, name := pick(h, h.presentServers()), pick(h, append([]string{victim.Name}, victim.formerNames...))
@@ -180,7 +180,11 @@ func (h *history) finishEvictions() {
 // evictTwo steals a second machine, and evicts both at the same time. Both go on running.
 func (h *history) evictTwo(client *machine) {
 	h.startAbsent()
-	second := h.admit(h.oneIn(2) && h.access == nil)
+	secondRole := asClient
+	if h.oneIn(2) && h.access == nil {
+		secondRole = asServer
+	}
+	second := h.admit(secondRole)
 	h.checkPromises()
 	h.stopThieves(asClient)
 	h.stopThieves(asServer)

@@ -51,7 +51,7 @@ func (h *history) eventsInPartition() []event {
 
 // evictInPartition tries to evict a machine, which stays on its side and goes on running.
 func (h *history) evictInPartition(victim *machine) {
-	h.stopThieves(victim.Server)
+	h.stopThieves(victim.role())
 	h.steal(victim)
 	h.applyPartition()
 	h.tryEviction(pick(h, h.presentServers()), victim, h.remoteIsAbsent() || h.oneIn(3))

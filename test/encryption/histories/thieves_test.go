@@ -24,7 +24,7 @@ type theft struct {
 // steal takes a victim from the honest members. It returns a machine with the victim's name, settings and a copy of its files. That
 // machine also has the victim's address, if that is free.
 func (h *history) steal(victim *machine) *machine {
-	thief := h.newMachine("copy-of-"+victim.Name, victim.Server)
+	thief := h.newMachine("copy-of-"+victim.Name, victim.role())
 	thief.Set(harness.Keys{"node_name": victim.Name, "datacenter": victim.Datacenter})
 	if !victim.running {
 		thief.IP = victim.IP
@@ -66,9 +66,9 @@ func (h *history) startThief(thief *machine) {
 }
 
 // stopThieves kills the thieves of one role. Different stolen servers could have a quorum, so only stealMajority runs them together.
-func (h *history) stopThieves(server bool) {
+func (h *history) stopThieves(r role) {
 	for _, thief := range h.thieves {
-		if thief.Server == server {
+		if thief.role() == r {
 			thief.Kill()
 			thief.running = false
 		}

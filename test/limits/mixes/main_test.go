@@ -51,16 +51,20 @@ func consul(t *testing.T) program {
 
 func TestMixes(t *testing.T) {
 	build, references := thisBuild(t), []program{previousRelease(t), consul(t)}
+	ofReferences := untilOutgrown
+	if *compare {
+		ofReferences = toTheEnd
+	}
 	for _, m := range mixes {
 		if testing.Short() && !slices.Contains(shortMixes, m.name) {
 			continue
 		}
 		t.Run(m.name, func(t *testing.T) {
 			begin := time.Now()
-			results := []result{measure(t, m, build, runToTheEnd)}
+			results := []result{measure(t, m, build, toTheEnd)}
 			if *compare || results[0].leavesUnserved() {
 				for _, p := range references {
-					results = append(results, measure(t, m, p, *compare))
+					results = append(results, measure(t, m, p, ofReferences))
 				}
 			}
 			t.Logf("seed %d%s", *seed, table(results, m.machines))
@@ -86,7 +90,7 @@ func TestMemoryPerWatch(t *testing.T) {
 	for _, l := range []load{keyWatches, serviceWatches} {
 		for _, p := range []program{thisBuild(t), consul(t)} {
 			peak := func(n int) pair {
-				r := measure(t, mix{machines: pair{large, large}, parts: []part{{l, n, n}}}, p, runToTheEnd)
+				r := measure(t, mix{machines: pair{large, large}, parts: []part{{l, n, n}}}, p, toTheEnd)
 				harness.Must(t, r.scores[0].cause)
 				return r.peak
 			}

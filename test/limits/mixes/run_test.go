@@ -20,8 +20,6 @@ const (
 	patience = time.Minute
 	// The server freezes for freezeTime, when the last change is changeAge old.
 	freezeTime, changeAge = 4 * time.Second, 10 * time.Second
-
-	runToTheEnd = true
 )
 
 // callers are the users of one load in one run. Each function is a step of the run, and may be nil.
@@ -60,8 +58,16 @@ type run struct {
 	lastHost  atomic.Int64
 }
 
-// measure runs a mix in a subtest. Unless toTheEnd is set, it stops once the program has outgrown its share of the machines.
-func measure(t *testing.T, m mix, p program, toTheEnd bool) result {
+// extent says how far a run goes.
+type extent int
+
+const (
+	toTheEnd      extent = iota
+	untilOutgrown        // it stops once the program has outgrown its share of the machines
+)
+
+// measure runs a mix in a subtest.
+func measure(t *testing.T, m mix, p program, e extent) result {
 	res := result{program: p}
 	completed := false
 	t.Run(p.name, func(t *testing.T) {
@@ -73,7 +79,7 @@ func measure(t *testing.T, m mix, p program, toTheEnd bool) result {
 		r.startCluster(m.machines)
 		r.every(50*time.Millisecond, func() {
 			res.peak = pair{raisePeak(res.peak.server, r.server), raisePeak(res.peak.client, r.client)}
-			if !toTheEnd && !res.peak.fits(m.machines, p.share) {
+			if e == untilOutgrown && !res.peak.fits(m.machines, p.share) {
 				cancel()
 			}
 		})
