@@ -30,7 +30,7 @@ run_stage() {
 # unexplained_skips STAGE prints each test that the stage has skipped, unless it is a known fault, it has passed in another stage, or its
 # message names a target that is not part of this run: "make test-guides runs it". A stage such as simulate-short also stands for simulate.
 unexplained_skips() {
-	targets="$stages $(echo "$stages " | sed -E 's/-(short|last|older) / /g')"
+	targets="$stages $(echo "$stages " | sed -E 's/-short / /g')"
 	for other in $stages; do cat "$logs/$other.results"; done | awk -v targets=" $targets" '
 		FILENAME != own { if ($1 == "pass") passed[$2, $3] = 1; next }
 		$1 != "skip" || ($2, $3) in passed || $4 " " $5 == "known fault:" { next }

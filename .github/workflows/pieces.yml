@@ -28,7 +28,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # the upgrade tests build older commits
+          fetch-depth: 0 # the upgrade tests build the last release
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:

@@ -8,9 +8,9 @@ import (
 	"lictor/test/harness"
 )
 
-// The older program applies the log again. It may see no change in the second registration, and then has another index for the check.
+// The last release applies the log again. It may see no change in the second registration, and then has another index for the check.
 func TestDowngradeKeepsTransactions(t *testing.T) {
-	old := olderProgram(t)
+	old := lastRelease(t)
 	t.Parallel()
 	s := harness.NewChecked(t).AddServer("s1")
 	harness.Configure(t, s, harness.Keys{"bootstrap": true})

@@ -92,12 +92,9 @@ func TestUnitsRestartSoonAfterACrash(t *testing.T) {
 	}
 }
 
-// An older release does not know the signal for a restart. LICTOR_TEST_OLD names its program: see make test-upgrade.
+// The restart that upgrades an agent from the last release keeps its services, its locks, and the status of its checks.
 func TestUpgradeIsNoLeave(t *testing.T) {
-	old := os.Getenv("LICTOR_TEST_OLD")
-	if old == "" {
-		t.Skip("make test-upgrade runs it")
-	}
+	old := lastRelease(t)
 	t.Parallel()
 	r := newRestarted(t, 1, func(a *harness.Agent) { harness.RunOlder(a, old) })
 	r.restart(r.client, "QUIT") // as the unit does it
@@ -137,7 +134,7 @@ func newRestarted(t *testing.T, servers int, first func(*harness.Agent), unknown
 		a.Env("PATH=" + r.c.Dir + string(os.PathListSeparator) + os.Getenv("PATH"))
 		harness.Configure(t, a, harness.SteadyLeader, harness.Keys{
 			"services": servicesWith(kinds, "file"), "enable_script_checks": true,
-			"leave_on_terminate": !a.Server || first == nil,           // an older server is restarted with SIGTERM
+			"leave_on_terminate": !a.Server || first == nil,           // TestUpgradeIsNoLeave restarts its server with SIGTERM
 			"gossip_lan":         harness.Keys{"suspicion_mult": 300}, // on a busy machine, a start can take very long
 		})
 	}

@@ -2,7 +2,6 @@ package upgrade
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"syscall"
 	"testing"
@@ -49,16 +48,12 @@ func TestUpgradeFailsNoRequest(t *testing.T) {
 	programs.Stop()
 }
 
-// A cluster with access control works while its agents are exchanged for this program one by one. LICTOR_TEST_OLD names the
-// program that it begins with: see make test-upgrade.
+// A cluster with access control works while its agents are upgraded from the last release, one by one.
 //
 // The leader of dc1 and its follower differ for a time, and so do the two datacenters. In one order the old program forwards
 // to the new one, and in the other the new one to the old.
 func TestUpgradeWithAccessControl(t *testing.T) {
-	old := os.Getenv("LICTOR_TEST_OLD")
-	if old == "" {
-		t.Skip("make test-upgrade runs it")
-	}
+	old := lastRelease(t)
 	t.Parallel()
 	for name, order := range map[string][][]string{
 		"servers first": {{"follower"}, {"leader"}, {"far"}, {"client", "far-client"}},
@@ -76,8 +71,8 @@ func TestUpgradeWithAccessControl(t *testing.T) {
 func upgradeInOrder(t *testing.T, old string, order [][]string, copyTokens bool) {
 	c := access.New(t, copyTokens)
 	c.DeletesTwice = true
-	leader, _, far := c.Server("leader", "dc1", 2), c.Server("follower", "dc1", 2), c.Server("far", "dc2", 1)
-	client, farClient := c.Client("client", "dc1"), c.Client("far-client", "dc2")
+	leader, _, _ := c.Server("leader", "dc1", 2), c.Server("follower", "dc1", 2), c.Server("far", "dc2", 1)
+	client, _ := c.Client("client", "dc1"), c.Client("far-client", "dc2")
 	for _, a := range c.Agents() {
 		harness.RunOlder(a, old)
 	}
@@ -97,10 +92,6 @@ func upgradeInOrder(t *testing.T, old string, order [][]string, copyTokens bool)
 		c.Token(access.Root)
 		harness.MakeLeader(t, leader)
 		c.Settle()
-		// Old agents of dc2 accept the local tokens of dc1.
-		upgraded := slices.Concat(order[:i+1]...)
-		c.TakesLocalTokens[far] = !slices.Contains(upgraded, far.Name)
-		c.TakesLocalTokens[farClient] = c.TakesLocalTokens[far] || !slices.Contains(upgraded, farClient.Name)
 		c.Tour(stage, c.Agents()...)
 		for name, secret := range made {
 			access.Works(t, c.Agents(), secret, name)

@@ -13,10 +13,10 @@ import (
 	"lictor/test/harness"
 )
 
-// An older release begins to replace both the CA and the gossip key. One client cannot store the key, which holds up the change while all
-// other agents are upgraded. This program then finishes both changes, with that client still on the older release.
+// The last release begins to replace both the CA and the gossip key. One client cannot store the key, which holds up the change while all
+// other agents are upgraded. This program then finishes both changes, with that client still on the last release.
 func TestUpgradeDuringRotation(t *testing.T) {
-	old := olderProgram(t)
+	old := lastRelease(t)
 	t.Parallel()
 	for name, order := range map[string][]string{
 		"servers first": {"s2", "s3", "s1", "client"},
@@ -31,7 +31,6 @@ func TestUpgradeDuringRotation(t *testing.T) {
 
 func upgradeDuringRotation(t *testing.T, old string, order []string) {
 	c := harness.NewChecked(t)
-	c.Logs.Before = true
 	for n := range 3 {
 		harness.Configure(t, c.AddServer(fmt.Sprint("s", n+1)), harness.Keys{"bootstrap_expect": 3}, harness.LongLease)
 	}

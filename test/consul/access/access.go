@@ -1,5 +1,5 @@
 // Package access uses access control through agents of different programs or releases, as operators and their programs do.
-// Its own tests run it with the real Consul, and package test with an older release of Lictor.
+// Its own tests run it with the real Consul, and package upgrade with the last release of Lictor.
 package access
 
 import (
@@ -26,8 +26,6 @@ type Object = map[string]any
 // Cluster is one or two datacenters with access control. The primary is dc1.
 type Cluster struct {
 	*harness.Cluster
-	// TakesLocalTokens has the agents that accept local tokens of the primary datacenter, which is a fault of their release.
-	TakesLocalTokens map[*harness.Agent]bool
 	// DeletesTwice makes a Tour delete each object again when it is gone. Some releases of Consul crash on that.
 	DeletesTwice bool
 
@@ -39,7 +37,7 @@ type Cluster struct {
 
 // New returns a cluster without agents.
 func New(t *testing.T, copyTokens bool) *Cluster {
-	c := &Cluster{Cluster: harness.New(t, t.TempDir()), TakesLocalTokens: map[*harness.Agent]bool{}, t: t, copyTokens: copyTokens}
+	c := &Cluster{Cluster: harness.New(t, t.TempDir()), t: t, copyTokens: copyTokens}
 	c.CheckAtEnd()
 	c.Token(recovery)
 	c.provider, c.bearer = Kubernetes(t)

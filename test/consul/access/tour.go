@@ -99,7 +99,7 @@ func (o *tour) localToken(policy Object) {
 	token := Put(o.t, o.via, "token", Object{"Policies": link(policy), "Local": true})
 	Works(o.t, o.In(o.via.Datacenter), token["SecretID"], o.name)
 	for _, a := range o.Running() {
-		if a.Datacenter == o.via.Datacenter || o.TakesLocalTokens[a] {
+		if a.Datacenter == o.via.Datacenter {
 			continue
 		}
 		for _, r := range uses(token["SecretID"], o.name) {

@@ -25,7 +25,7 @@ import (
 // power, gets a snapshot back, and loses its leader. Each time, it is as strict as before, answers as
 // before, and lets nobody in again.
 //
-// If LICTOR_TEST_OLD names an older program, the cluster runs that until its upgrade.
+// If LICTOR_TEST_OLD names the last release, the cluster runs that until its upgrade.
 func TestLongLivedCluster(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
@@ -142,11 +142,10 @@ func newLongLived(t *testing.T) *longLived {
 	return l
 }
 
-// old lets an agent run the older program until its upgrade.
+// old lets an agent run the last release until its upgrade.
 func (l *longLived) old(a *harness.Agent) {
 	if program := os.Getenv("LICTOR_TEST_OLD"); program != "" {
 		harness.RunOlder(a, program)
-		l.Logs.Before = true
 	}
 }
 
@@ -287,14 +286,8 @@ func steady(v any, kept string) any {
 	switch v := v.(type) {
 	case map[string]any:
 		maps.DeleteFunc(v, func(key string, _ any) bool { return key != kept && slices.Contains(volatile, key) })
-		if v["inference-gateway"] == 0.0 { // the usage report of older releases lacks this count
-			delete(v, "inference-gateway")
-		}
 		for key := range v {
 			v[key] = steady(v[key], kept)
-			if m, ok := v[key].(map[string]any); ok && len(m) == 0 && key == "Meta" {
-				v[key] = nil // the first release answered {} for a service without metadata
-			}
 		}
 	case []any:
 		text := func(v any) string { b, _ := json.Marshal(v); return string(b) }

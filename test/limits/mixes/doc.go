@@ -18,8 +18,8 @@
 //	make test-mixes                               all mixes, with a new seed
 //	make test-mixes SEED=17 RUN=frozen-server     one mix again
 //	make test-mixes ARGS=-compare                 always runs all three programs to the end
-//	make test-mixes PREVIOUS=8190aae              compares with another commit
-//	make test-mixes AGAINST=8190aae               tests another commit in place of this build
+//	make test-mixes PREVIOUS=c49219dd             compares with another commit
+//	make test-mixes AGAINST=c49219dd              tests another commit in place of this build
 //
 // The test needs Linux with user namespaces and iproute2, but no root. It leaves out access control, encrypted RPC, and failover between
 // servers. Consul 1.7.3 has no request_limits, so it restarts without them.

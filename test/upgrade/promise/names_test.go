@@ -38,12 +38,11 @@ var (
 )
 
 // commandFacts reads the commands and their flags from the help texts. The help lists no short names, such as "tls inspect",
-// so each constant of the older release that looks like one is tried, too.
+// so each constant of the last release that looks like one is tried, too.
 func commandFacts(t *testing.T, r, old *release) facts {
 	found := facts{}
-	// In a release without this topic, the help of each command has these flags.
-	topic, _ := exec.CommandContext(t.Context(), r.program, "help", "connection").Output()
-	httpFlags, rpcFlags, _ := strings.Cut(string(topic), "\nThe local RPC\n")
+	topic := output(t, "", r.program, "help", "connection")
+	httpFlags, rpcFlags, _ := strings.Cut(topic, "\nThe local RPC\n")
 	var visit func(command string)
 	visit = func(command string) {
 		// An unknown command fails or prints the help of its group, and neither has the text below.
@@ -101,7 +100,7 @@ func keyFacts(t *testing.T, r *release) facts {
 
 var apiPath = regexp.MustCompile(`^/v1/[\w/-]+$`)
 
-// routeFacts asks an agent for the methods of each path that the HTTP API of the older release has in its code.
+// routeFacts asks an agent for the methods of each path that the HTTP API of the last release has in its code.
 func routeFacts(t *testing.T, r, old *release) facts {
 	return routesOf(t, startAgent(t, r), old)
 }

@@ -1,15 +1,14 @@
-// Package promise compares today's program with an older release. No command, flag, configuration key, route, JSON field or
-// metric of that release may be gone, and no exported name of the Go packages that other programs import. See make test-upgrade.
+// Package promise compares today's program with the last release. No command, flag, configuration key, route, JSON field or
+// metric of that release may be gone. See make test-upgrade.
 //
 // No list of these is written by hand. Each is read from both programs, or from both source trees, as a set of facts such as
-// "flag kv get -recurse". The facts of the older release must be a subset of today's.
+// "flag kv get -recurse". The facts of the last release must be a subset of today's.
 //
 //   - Commands and flags come from the help texts. Configuration keys, with their effect and their reload, come from the schema.
-//   - For routes, an agent answers OPTIONS for each path in the older code.
+//   - For routes, an agent answers OPTIONS for each path in the code of the last release.
 //   - JSON fields and their types come from the answers to testdata/tour.txt, and from the Go types that are encoded or decoded. A hidden
 //     secret counts as gone.
 //   - Metrics and their labels come from a scrape after that tour, and those of rare events from the code.
-//   - apidiff compares the exported names.
 //
 // A wrong result that was corrected gets a row with its reason in exceptions_test.go.
 package promise
@@ -50,7 +49,6 @@ func TestNothingIsGone(t *testing.T) {
 	for name, compare := range map[string]func(t *testing.T, old, today *release){
 		"answers and metrics": compareTours,
 		"JSON types":          compareJSONTypes,
-		"Go packages":         compareGoPackages,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

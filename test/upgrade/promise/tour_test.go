@@ -61,7 +61,7 @@ func compareTours(t *testing.T, old, today *release) {
 
 	// Some fields and metrics appear only after a time, which may have passed for one agent and not yet for the other.
 	var gone []string
-	harness.Poll("the facts of the older release", func() error { // judge reports what stays missing
+	harness.Poll("the facts of the last release", func() error { // judge reports what stays missing
 		maps.Copy(now.found, scrapedMetrics(t, now.agent))
 		gone = slices.DeleteFunc(before.found.without(now.found), func(fact string) bool { return excused(old, fact) })
 		for _, s := range steps {
