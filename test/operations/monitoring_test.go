@@ -207,11 +207,11 @@ func TestAlertsFire(t *testing.T) {
 	testRules(t, "15s", input, firing)
 }
 
-// A certificate that its agent renews in time raises no alert, also if an older release renews it only halfway.
+// A certificate that its agent renews in time raises no alert, also if it is renewed only halfway through its lifetime.
 func TestAlertsAboutCertificates(t *testing.T) {
 	t.Parallel()
 	var input []harness.Keys
-	for instance, daysLeft := range map[string]string{"member": "28.2", "older": "11.9", "auto_encrypt": "1.2", "neglected": "9", "ending": "0.9"} {
+	for instance, daysLeft := range map[string]string{"member": "28.2", "halfway": "11.9", "auto_encrypt": "1.2", "neglected": "9", "ending": "0.9"} {
 		series := fmt.Sprintf(`consul_tls_certificate_days_left{job="lictor", datacenter="dc1", instance=%q, kind="rpc"}`, instance)
 		input = append(input, harness.Keys{"series": series, "values": daysLeft + "+0x70"})
 	}

@@ -134,7 +134,7 @@ func TestTakeOverAClusterOfConsul(t *testing.T) {
 	}
 }
 
-// A server whose log is in raft.db goes on with that file, which older programs need, until the takeover is finished.
+// A server whose log is in raft.db goes on with that file, which old releases of Consul need, until the takeover is finished.
 func TestTakeOverAServerWithABoltLog(t *testing.T) {
 	t.Parallel()
 	dir, c := taken(t, "single-bolt"), harness.NewChecked(t)

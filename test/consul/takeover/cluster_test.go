@@ -1,6 +1,6 @@
 // Package takeover_test takes over clusters of the real Consul while they are in use, and gives them back.
 //
-// Old releases lack raft/wal and the transfer of the leadership. test/upgrade/exchange_servers_test.go has a stand-in for those.
+// Old releases of Consul lack raft/wal and the transfer of the leadership. test/upgrade/exchange_servers_test.go has a stand-in for those.
 //
 //	make test-takeovers SEED=17 TAKEOVERS=1    repeats one random takeover
 package takeover_test

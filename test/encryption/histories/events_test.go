@@ -98,7 +98,7 @@ func (h *history) makeLeader(server *machine) {
 
 func (h *history) rotateGossipKey(server *machine) {
 	h.record("keyring -rotate on %s", server.Name)
-	if h.mayTakeKeyOfRemote { // that is a rotation too, and clients ignore the plan of older servers for half a minute
+	if h.mayTakeKeyOfRemote { // that is a rotation too, and clients ignore a plan that has gone back for half a minute
 		h.repeatUntilDone(server, "keyring -rotate")
 		h.mayTakeKeyOfRemote = false
 	} else {

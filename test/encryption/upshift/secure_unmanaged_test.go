@@ -113,7 +113,7 @@ func TestSecureWaitsForUnmanagedAgents(t *testing.T) {
 			return nil
 		}))
 		// On a busy machine, agents may miss each other for a while. One that is cut off does not come back.
-		harness.Must(t, harness.Poll("the old agent to see all others at "+step, func() error {
+		harness.Must(t, harness.Poll("the unmanaged agent to see all others at "+step, func() error {
 			for _, m := range old.Members() {
 				if m.Status != serf.StatusAlive {
 					return fmt.Errorf("it sees %s as %s", m.Name, m.Status)
@@ -125,7 +125,7 @@ func TestSecureWaitsForUnmanagedAgents(t *testing.T) {
 	secure(t, c1, "strict")
 	waits("ready", "It does not have the gossip key. Set encrypt")
 
-	// It also says that the old agent does not answer.
+	// It also says that the unmanaged agent does not answer.
 	r, err := f.CLI(f.Dir, "keyring", "-list", "-show-keys", "-rpc-addr="+s1.IP+":8400")
 	harness.Must(t, err)
 	var key []byte
