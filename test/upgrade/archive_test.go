@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -118,7 +119,7 @@ func makeSparse(t *testing.T, file string) {
 	harness.Must(t, os.Truncate(file, int64(len(content))))
 }
 
-// unpack returns the folder of an archive's files, and its manifest.
+// unpack returns the folder of an archive's files, and its manifest with the responses that this program must give.
 func unpack(t *testing.T, archive string) (dir string, m manifest) {
 	t.Helper()
 	dir = datadirs.Unpack(t, archive)
@@ -129,13 +130,32 @@ func unpack(t *testing.T, archive string) (dir string, m manifest) {
 	for _, token := range tokens {
 		expectTokenOfToday(token.(map[string]any))
 	}
+	for _, a := range m.Agents[1:] { // these responses are about a client's services, which it registers again
+		forget(map[string]any(a.Responses), "ModifyIndex", "consul-version")
+	}
 	return dir, m
+}
+
+// forget deletes some fields from all objects in a JSON value.
+func forget(value any, fields ...string) {
+	switch value := value.(type) {
+	case map[string]any:
+		for field, inner := range value {
+			if slices.Contains(fields, field) {
+				delete(value, field)
+			}
+			forget(inner, fields...)
+		}
+	case []any:
+		for _, inner := range value {
+			forget(inner, fields...)
+		}
+	}
 }
 
 // expectTokenOfToday applies the intended changes to a stored token.
 func expectTokenOfToday(token map[string]any) {
-	delete(token, "LastUsed")
-	delete(token, "UsesKnownSince") // a restore begins a new record of uses
+	forget(token, "LastUsed", "UsesKnownSince") // a restore begins a new record of uses
 	// No archived auth method has a MaxTokenTTL, so this is an idle expiry, which the leader removes.
 	if token["AuthMethod"] != nil && token["ExpirationTime"] != nil {
 		token["ExpirationTime"] = nil

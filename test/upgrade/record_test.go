@@ -223,10 +223,11 @@ func stopAndPack(t *testing.T, archive string, c *harness.Cluster, m manifest, e
 }
 
 // evict repeats lictor evict on a server until the gossip key is replaced. The command may still ask for new ACL tokens, with exit status 2.
-func evict(t *testing.T, server *harness.Agent, token string, stolen *harness.Agent) {
+func evict(t *testing.T, server *harness.Agent, token string, stolen *harness.Agent, flags ...string) {
 	t.Helper()
+	args := slices.Concat([]string{"evict", "-http-addr=" + server.Addr(harness.HTTPPort), "-token=" + token, "-yes"}, flags, []string{stolen.Name})
 	harness.Await(t, "the eviction of "+stolen.Name, func() error {
-		r, err := server.CLI(server.Dir, "evict", "-http-addr="+server.Addr(harness.HTTPPort), "-token="+token, "-yes", stolen.Name)
+		r, err := server.CLI(server.Dir, args...)
 		if err != nil || r.Code == 1 || !strings.Contains(r.Stdout, "only the new gossip key") {
 			return fmt.Errorf("exit status %d (error: %v)\n%s%s", r.Code, err, r.Stdout, r.Stderr)
 		}

@@ -25,7 +25,8 @@ type storedCluster struct {
 	offset time.Duration // of the agents' clocks
 
 	servers, clients, evicted []*harness.Agent
-	absent                    *harness.Agent // the last client, if it stays down until a server has been evicted
+	revoked                   []*harness.Agent // shut out of RPC like the evicted agents, but they still have the gossip key
+	absent                    *harness.Agent   // the last client, if it stays down until a server has been evicted
 }
 
 // openCluster starts the agents of an archive, and checks that nothing is lost. The long form then goes on to change the cluster.
@@ -36,7 +37,7 @@ func openCluster(t *testing.T, archive string, clocks *harness.Clocks) {
 		t.Errorf("the agents use %+v, want %+v", trust, c.stored.Trust)
 	}
 	c.awaitStoredResponses()
-	c.startEvicted()
+	c.startShutOut()
 	c.restoreIntoNewCluster()
 	if testing.Short() {
 		return
@@ -69,6 +70,8 @@ func newStoredCluster(t *testing.T, archive string, clocks *harness.Clocks) *sto
 		harness.Must(t, a.Config(map[string][]byte{"agent.json": old.Config}))
 		harness.Must(t, os.Rename(filepath.Join(dir, old.Name), a.DataDir()))
 		switch {
+		case old.Evicted && c.hasGossipKey(a):
+			c.revoked = append(c.revoked, a)
 		case old.Evicted:
 			c.evicted = append(c.evicted, a)
 		case old.Server:
@@ -84,6 +87,14 @@ func newStoredCluster(t *testing.T, archive string, clocks *harness.Clocks) *sto
 		}
 	}
 	return c
+}
+
+func (c *storedCluster) hasGossipKey(a *harness.Agent) bool {
+	own, err := a.Keyring("local")
+	harness.Must(c.t, err)
+	ofServers, err := c.servers[0].Keyring("local")
+	harness.Must(c.t, err)
+	return own == ofServers
 }
 
 // reserveNetwork keeps other clusters out of the /24 of an address until t is done, in the same way as harness.New.
@@ -106,16 +117,24 @@ func (c *storedCluster) awaitStoredResponses() {
 	}
 }
 
-// startEvicted starts the evicted agents, and checks that the cluster refuses them. They keep running, and keep trying.
-func (c *storedCluster) startEvicted() {
+// startShutOut starts the evicted and the revoked agents, and checks that the cluster refuses them. The evicted ones keep trying.
+func (c *storedCluster) startShutOut() {
 	c.t.Helper()
-	for _, a := range c.evicted {
+	shutOut := slices.Concat(c.evicted, c.revoked)
+	for _, a := range shutOut {
 		harness.Must(c.t, a.Launch())
 	}
-	for _, a := range c.evicted {
-		harness.WantLog(c.t, a, 0, "certificate has been revoked|the peer refused our certificate")
+	for _, a := range shutOut {
+		refusal := "certificate has been revoked|the peer refused our certificate"
+		if a.Server { // without a trust statement, it does not ask: it refuses the new CA
+			refusal += "|not signed by our CA"
+		}
+		harness.WantLog(c.t, a, 0, refusal)
 	}
 	c.wantEvictedOutside()
+	for _, a := range c.revoked {
+		a.Kill()
+	}
 }
 
 func (c *storedCluster) wantEvictedOutside() {
@@ -185,7 +204,11 @@ func (c *storedCluster) evictWhileClientIsDown() {
 	}
 
 	harness.MakeLeader(t, first)
-	evict(t, first, c.stored.Token, stolen)
+	if len(c.revoked) > 0 { // they can get no certificate from a new CA
+		evict(t, first, c.stored.Token, stolen, "-force")
+	} else {
+		evict(t, first, c.stored.Token, stolen)
+	}
 	stolen.Kill()
 	harness.Must(t, c.absent.Start())
 	awaitSameEncryption(t, c.Cluster, c.stored.Trust)
