@@ -222,15 +222,12 @@ func (c *storedCluster) evictWhileClientIsDown() {
 
 // storedTrust describes the statement in an agent's statements.json.
 type storedTrust struct {
-	number         uint64
-	servers, forks int
+	number  uint64
+	servers int
 }
 
 func storedTrustOf(a *harness.Agent) (storedTrust, error) {
-	var file struct {
-		Current string
-		Forks   []any
-	}
+	var file struct{ Current string }
 	var statement struct {
 		Number  uint64
 		Servers []any
@@ -238,7 +235,7 @@ func storedTrustOf(a *harness.Agent) (storedTrust, error) {
 	text, err := os.ReadFile(filepath.Join(a.DataDir(), "authority", "statements.json"))
 	err = errors.Join(err, json.Unmarshal(text, &file))
 	err = errors.Join(err, json.Unmarshal([]byte(file.Current), &statement))
-	return storedTrust{statement.Number, len(statement.Servers), len(file.Forks)}, err
+	return storedTrust{statement.Number, len(statement.Servers)}, err
 }
 
 // awaitTrust waits until the stored trust of each running client meets a condition.
