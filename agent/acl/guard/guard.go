@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/acl"
-	"lictor/agent/acl/needs"
+	"lictor/agent/acl/guard/needs"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/members"

@@ -16,7 +16,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file asks all agents what they will write later, for one report (see package acl/needs). The answers are not stored, so the report
+// This file asks all agents what they will write later, for one report (see package acl/guard/needs). The answers are not stored, so the report
 // is as good after a restart or an election as before, and a need disappears from it as soon as its token permits it.
 
 const (
