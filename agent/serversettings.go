@@ -9,6 +9,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/trust/authority"
+	"lictor/agent/trust/lifetimes"
 	"lictor/internal/memory"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -37,7 +38,7 @@ func serverSettings(cfg *config.Config) server.Settings {
 		ACL:          serverACLSettings(cfg),
 		Certificates: server.CertificateSettings{
 			Domain: cfg.Node.Domain, AltDomain: cfg.Node.AltDomain,
-			Lifetimes: authority.Lifetimes(ca.Lifetimes()), AutoEncrypt: cfg.AutoEncrypt.AllowTLS,
+			Lifetimes: lifetimes.Settings(ca.Lifetimes()), AutoEncrypt: cfg.AutoEncrypt.AllowTLS,
 		},
 		IntroTokens:         cfg.AutoConfig.Authorization,
 		ReconnectTimeoutLAN: cfg.Join.ReconnectTimeoutLAN,

@@ -8,6 +8,7 @@ import (
 	"lictor/agent/trust"
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/enroll"
+	"lictor/agent/trust/lifetimes"
 )
 
 // This file selects the settings of package agent/trust from the configuration.
@@ -28,7 +29,7 @@ func trustSettings(cfg *config.Config) *trust.Settings {
 		Outdated:            cfg.Outdated,
 		CertFile:            rpc.CertFile,
 		CAFile:              rpc.CAFile,
-		CertificateTTL:      authority.Lifetimes(cfg.Server.Authority.Lifetimes()).Member(),
+		CertificateTTL:      lifetimes.Settings(cfg.Server.Authority.Lifetimes()).Member(),
 		Source:              cfg.Network.Source(),
 		RPCPort:             cfg.Ports.Server,
 		RetryJoin:           trust.Addresses{Fixed: cfg.Join.RetryLAN, Clouds: cfg.Join.CloudLAN},

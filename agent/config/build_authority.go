@@ -103,7 +103,7 @@ func (a Authority) CAOptions() CAOptions {
 	return CAOptions{a.ClusterID, own.Cert.Bytes(), own.Key.Bytes(), a.KeyType, a.KeyBits, a.CALifetime}
 }
 
-// Lifetimes has the fields of authority.Lifetimes.
+// Lifetimes has the fields of lifetimes.Settings.
 type Lifetimes struct{ CertificateTTL, LeafCertTTL, RenewExpiredFor time.Duration }
 
 // Lifetimes returns the settings for the lifetimes of certificates.

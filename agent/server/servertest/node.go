@@ -23,6 +23,7 @@ import (
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/authority"
+	"lictor/agent/trust/lifetimes"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	rpcclient "lictor/rpc/client"
@@ -175,7 +176,7 @@ func newServer(r *FakeRaft, router *rpcroute.Router, tls *tlsutil.Configurator, 
 		Trust: trust.Settings{
 			Datacenters: o.Datacenters,
 			Settings: certificates.Settings{
-				Authority: o.Authority, Lifetimes: authority.Lifetimes{CertificateTTL: o.TTL, LeafCertTTL: o.LeafTTL, RenewExpiredFor: o.TTL},
+				Authority: o.Authority, Lifetimes: lifetimes.Settings{CertificateTTL: o.TTL, LeafCertTTL: o.LeafTTL, RenewExpiredFor: o.TTL},
 				Domain: "consul", AutoEncrypt: o.AutoEncrypt, AutoConfig: o.AutoConfig, ManualCAs: o.ManualCAs, TLS: tls,
 				SeenStatement: o.SeenStatement,
 			},

@@ -9,8 +9,8 @@
 //   - statements publishes whom the members must trust, for those that were off.
 //   - reports finds out how the agents encrypt and which CAs they trust, and waits for them.
 //
-// Both halves share two packages. agent/trust/authority has the private key of the CA, makes the certificates, and decides their lifetimes.
-// agent/trust/roster has the rules that need no clock, network or disk.
+// Both halves share three packages. agent/trust/authority has the private key of the CA, and makes the certificates. agent/trust/lifetimes
+// says how long they last. agent/trust/roster has the rules that need no clock, network or disk.
 //
 // The parts share no lock. Their changes exclude each other through the state in Raft, so that the exclusion outlasts a leader:
 //

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"lictor/agent/trust/authority"
+	"lictor/agent/trust/lifetimes"
 	"lictor/internal/atomicfile"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -66,7 +67,7 @@ func (a Agent) KeySince() time.Time {
 	return since
 }
 
-// RenewAt returns when to renew a certificate: between 50% and 60% of its lifetime, or of authority.BaseTTL if that is shorter. If that time
+// RenewAt returns when to renew a certificate: between 50% and 60% of its lifetime, or of lifetimes.BaseTTL if that is shorter. If that time
 // has passed, for example after a power failure, it returns a time before OverdueAt, so that the agents do not all renew at once. An
 // overdue certificate is renewed now. jitter is a random number from 0 to 1.
 func RenewAt(notBefore, notAfter, now time.Time, jitter float64) time.Time {
@@ -85,7 +86,7 @@ func OverdueAt(notBefore, notAfter time.Time) time.Time {
 
 // renewalPeriod returns the part of a certificate's lifetime that decides about its renewal. The rest is a reserve for outages.
 func renewalPeriod(notBefore, notAfter time.Time) time.Duration {
-	return min(notAfter.Sub(notBefore), authority.BaseTTL)
+	return min(notAfter.Sub(notBefore), lifetimes.BaseTTL)
 }
 
 // IssueSelf renews the certificate of a server with the key of the CA in its files, and needs no Raft state. It returns false if the agent

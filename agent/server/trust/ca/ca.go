@@ -2,7 +2,7 @@
 // (drop.go), keeps their cross-signatures for programs (former.go), and takes over the CA that Consul has left (consul.go). Operators ask for
 // these stages, and so do packages evict and secure.
 //
-// Package agent/trust/authority has the private keys, and decides the lifetimes of certificates. Package certificates decides who gets one.
+// Package agent/trust/authority has the private keys. Package certificates decides who gets one.
 package ca
 
 import (

@@ -1,6 +1,6 @@
 // Package certificates decides who gets a certificate from the cluster's CA: agents that join with a join token, with auto_encrypt or
 // with auto_config, agents that renew theirs, services, and servers of Consul. It also gives the private key of the CA to the other
-// servers. Package agent/trust/authority makes the certificates, and decides their lifetimes.
+// servers. Package agent/trust/authority makes the certificates, and agent/trust/lifetimes says how long they last.
 //
 // A member is its identity key, which has a row in the roster: see rows.go. Agents with hand-made certificates, and those that have not
 // run since a build without a roster, have no row. For them, a revocation goes by the node name and the join time in the certificate, which renewals keep.
@@ -18,6 +18,7 @@ import (
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/server/call"
 	"lictor/agent/trust/authority"
+	"lictor/agent/trust/lifetimes"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/limit/loglimit"
@@ -66,7 +67,7 @@ type Settings struct {
 	// SeenStatement returns the trust statement that this server's agent follows, or nil.
 	SeenStatement func() *roster.Statement
 	// Lifetimes says how long certificates are valid, and how long a member may stay away.
-	Lifetimes authority.Lifetimes
+	Lifetimes lifetimes.Settings
 	// AutoEncrypt is auto_encrypt.allow_tls: client agents get certificates without a join token.
 	AutoEncrypt bool
 	// AutoConfig verifies the tokens of client agents with auto_config. It is nil if this server

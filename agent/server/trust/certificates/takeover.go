@@ -9,6 +9,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/agent/trust/authority"
+	"lictor/agent/trust/lifetimes"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -47,7 +48,7 @@ func (iss *Issuer) signIntermediate(_ context.Context, req *wire.SignRequest, re
 const defaultIntermediateTTL = 365 * 24 * time.Hour
 
 // lifetimes returns the lifetimes of certificates. As in Consul, the cluster's own LeafCertTTL takes precedence over that in the files.
-func (iss *Issuer) lifetimes() authority.Lifetimes {
+func (iss *Issuer) lifetimes() lifetimes.Settings {
 	l := iss.cfg.Lifetimes
 	stored, _ := iss.cfg.State().LeafTTL()
 	l.LeafCertTTL = cmp.Or(stored, l.LeafCertTTL)
