@@ -61,10 +61,11 @@ func format1Log(t testing.TB, name string) (log []*raft.Log) {
 	return log
 }
 
-// logOfBothFormats returns n entries of format 1, the entry with which 1505795a ends that format, and the entries for n further requests.
+// logOfBothFormats returns n entries of format 1, and the entries for n further requests. Today's leader appends those directly. Among them
+// is the entry with which 1505795a ends format 1.
 func logOfBothFormats(t testing.TB, n int) []*raft.Log {
 	end := fsm.MetadataEntry(state.MetadataChange{Key: state.LictorPrefix + "format", Value: []byte("2")})
-	log := slices.Concat(format1Log(t, "random-1")[:n], []*raft.Log{{Type: raft.LogCommand, Data: end}}, randomLog(t, 8, n))
+	log := slices.Concat(format1Log(t, "random-1")[:n], slices.Insert(randomLog(t, 8, n), n/2, &raft.Log{Type: raft.LogCommand, Data: end}))
 	for i, e := range log {
 		e.Index = uint64(i + 1)
 	}
