@@ -90,7 +90,7 @@ func TestGossipKeyIsRememberedWithoutTheSerfFolder(t *testing.T) {
 		"client":            {first: withKey},
 		"no keyring file":   {first: keys{"encrypt": testKey, "disable_keyring_file": true}},
 		"key from a reload": {then: func(n *node) { n.reloads(withKey) }},
-		"data of an older release": {first: withKey, then: func(n *node) {
+		"data of an earlier build": {first: withKey, then: func(n *node) {
 			os.Remove(n.path("data/gossip-encrypted"))
 			n.restart()
 		}},

@@ -45,7 +45,7 @@ var homeCases = map[string][]string{
 	"a larger and older one":         {"s1=B > s1", "s1=B s2=A s3=A > s1", "s1=B:failed s2=A s3=A >", "s2=A s3=A > | s2 s3"},
 	"one that was upgraded":          {"s1=A > s1", "s1=A s2=B,- > s1", "s1=A:failed s2=B,- >"},
 	"one beside Consul":              {"s1= s2= > s1 s2", "s1=B s2= > s2", "s1=B s2=:failed >", "s1=B s2=:left >", "s1=B s2= > s2"},
-	"one of an older release":        {"s1=A s2=A > s1 s2", "s1'= s2=A > s2"},
+	"one without an identity":        {"s1=A s2=A > s1 s2", "s1'= s2=A > s2"},
 	"a trial restore":                {"s1=A > s1", "s1=A s2=B,A > s1"},
 	"a restore of a third cluster":   {"s1=A > s1", "s1=A:failed s2=B,C >"},
 	"a restore":                      {"s1=A s2=A > s1 s2", "s1=A:failed s2=A:failed s3=B >", "s3=B,A > s3", "s1=A s3=B,A > s3"},

@@ -76,7 +76,7 @@ func readReport(in *cli.Invocation) (r wire.ACLReportReply, err error) {
 			names += fmt.Sprintf(" and %d more", n-named)
 		}
 		in.UI.Warn("These agents did not report which permissions they will need. They may be down, " +
-			"or run Consul or an earlier release: " + cli.Escape(names))
+			"or run Consul or an earlier release of Lictor: " + cli.Escape(names))
 		in.UI.Warn("If an agent is gone for good, force-leave it. For the others, check manually that their services and checks " +
 			"have tokens.")
 	}

@@ -63,7 +63,7 @@ func TestSuggestForOneMachine(t *testing.T) {
 func TestIncompleteReportPromisesNothing(t *testing.T) {
 	var cases []clitest.APICase
 	for gap, warning := range map[string]string{
-		`"Missing":["s2"]`: "~did not respond", `"MissingAgents":["c1"]`: "~earlier release: c1", `"UnknownSessions":2`: "~2 sessions",
+		`"Missing":["s2"]`: "~did not respond", `"MissingAgents":["c1"]`: "~earlier release of Lictor: c1", `"UnknownSessions":2`: "~2 sessions",
 	} {
 		cases = append(cases, clitest.APICase{
 			Name: gap, Args: clitest.Words("acl report"), Answers: map[string]string{"GET /v1/acl/report": `{"Uses":[{"Allowed":true}],` + gap + `}`},

@@ -61,7 +61,7 @@ func caKeyIn(r io.Reader, identityFile string) ([]byte, error) {
 	case !file.Encrypted:
 		return nil, errors.New("it is not encrypted, and only backups from servers with backup.encrypt_to contain the CA key")
 	case file.CAKey == nil:
-		return nil, fmt.Errorf("%w: the leader at the time did not have the key, or ran an older release. Try another backup", backup.ErrNoCAKey)
+		return nil, fmt.Errorf("%w: the leader at the time did not have the key, or ran an older release of Lictor. Try another backup", backup.ErrNoCAKey)
 	default:
 		return file.CAKey, nil
 	}

@@ -48,7 +48,8 @@ var (
 	}
 	// lostItsCA is for the end of a change of the CA, when the old CA is dropped.
 	lostItsCA = awayAdvice{
-		withCert:    "An agent with a certificate from the cluster gets a new one automatically. If it last ran an older release, start it with a join token.",
+		withCert: "An agent with a certificate from the cluster gets a new one automatically. If it last ran an older release of Lictor, " +
+			"start it with a join token.",
 		withoutCert: "An agent without a certificate from the new CA loses contact with the cluster. Start it with a join token.",
 	}
 )

@@ -95,7 +95,7 @@ func TestReportShowsQuietNeeds(t *testing.T) {
 	// The report names its gaps: an agent that is down, and the session whose token only that agent knew.
 	create(t, c1, "PUT", "/v1/session/create", `{"NodeChecks": []}`)
 	c1.Stop(syscall.SIGKILL)
-	shows(s2, "it is incomplete", "earlier release: c1", "1 session,", "force-leave it")
+	shows(s2, "it is incomplete", "earlier release of Lictor: c1", "1 session,", "force-leave it")
 	harness.Await(t, "a complete report", func() error {
 		op.run(s2, "force-leave", "c1") // it has no effect until c1 has failed
 		if text := op.run(s2, "acl report", "-since=1s"); !strings.Contains(text, "Nothing would be refused") {
