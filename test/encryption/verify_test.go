@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -38,17 +37,6 @@ func TestEncryptionVerify(t *testing.T) {
 	c.APICert(c2.Dir+"/cert.pem", c2.Dir+"/key.pem")
 	harness.Must(t, c.StartAll())
 	harness.WantLog(t, s1, 0, "this server is now the leader")
-	// The leader makes the cluster's CA, and announces it with the next update of its tags. After
-	// that, its tags stay the same. Each agent must have seen that update before the proof starts.
-	for _, a := range c.Agents() {
-		harness.Await(t, a.Name+" to hear of the server's CA", func() error {
-			all, err := a.CLI(c.Dir, "members", "-detailed")
-			if err == nil && !regexp.MustCompile(`enc=1:s:\S+:[0-9a-f]{16}\b`).MatchString(all.Stdout) {
-				err = errors.New(all.Stdout)
-			}
-			return err
-		})
-	}
 	awaitTags(t, c)
 
 	ask := func(from *harness.Agent, want int, args ...string) string {
