@@ -134,11 +134,11 @@ func (m *Session) Close() error {
 
 // End makes all blocked reads and writes on streams return. Later ones do not block.
 func (m *Session) End() {
+	m.mu.Lock() // first, so that a second caller does not let yamux close the session while streams are still blocked
+	defer m.mu.Unlock()
 	if m.ended.Swap(true) {
 		return
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	for s := range m.streams {
 		s.Stream.SetDeadline(socket.PastDeadline)
 	}

@@ -6,6 +6,9 @@ import (
 	"io"
 	"net"
 	"os"
+	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -145,5 +148,37 @@ func TestAcceptStreamReturnsTheErrorOfTheConnection(t *testing.T) {
 	}
 	if _, err := m.AcceptStream(); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("AcceptStream returns %v, want the timeout of the connection", err)
+	}
+}
+
+// Two things may end a session at once. If the second went on to close it while the first still unblocks the streams, the others would spin.
+func TestEachEndWaitsForTheStreams(t *testing.T) {
+	ways := map[string]func(*Session){
+		"End": (*Session).End, "Close": func(m *Session) { m.Close() }, "a failure": func(m *Session) { m.fail(io.EOF) },
+	}
+	for first, endFirst := range ways {
+		for second, endSecond := range ways {
+			us, _ := net.Pipe()
+			m, err := New(t.Context(), us, Config(hclog.NewNullLogger(), time.Second), yamux.Client, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			var unblocked atomic.Bool
+			var ends sync.WaitGroup
+			m.mu.Lock() // as if unblocking the streams took long
+			for _, end := range []func(*Session){endFirst, endSecond} {
+				ends.Go(func() {
+					if end(m); !unblocked.Load() {
+						t.Errorf("%s and %s: one has returned before the streams are unblocked", first, second)
+					}
+				})
+			}
+			for range 1000 {
+				runtime.Gosched()
+			}
+			unblocked.Store(true)
+			m.mu.Unlock()
+			ends.Wait()
+		}
 	}
 }
