@@ -61,9 +61,9 @@ list_packages    = $(patsubst lictor%,.%,$(shell $(GO) list $1))
 packages_without = $(filter-out $(call list_packages,$2),$(call list_packages,$1))
 
 # One test with whole agents for each subject, and the packages that have them.
-STORIES = ^(TestAgentsUseTokens|TestAdviceForDataDir|TestClientLibrary|TestThreeServersThroughAClient|TestPages|TestCutOffLeaderGivesWay|TestClusterFromNothing|TestThreeRounds|TestStolenCertificates|TestThreeServersFromFiles|TestTakeOverAClusterOfConsul)$$
-STORY_PACKAGES = ./test/encryption/upshift ./test/encryption/identity ./test/chaos ./test/access ./test/operations ./test/hostile \
-                 ./test/upgrade ./test/api ./test/api/dns ./test/api/pages ./test/advice
+STORIES = ^(TestClusterFromNothing|TestClientLibrary|TestThreeServersThroughAClient|TestTakeOverAClusterOfConsul|TestNetworkAreas|TestSecureAgentIsAhead|TestCutOffLeaderGivesWay|TestAgentsUseTokens|TestKeySearchRespectsACLs|TestAdviceForDataDir|TestStolenCertificates)$$
+STORY_PACKAGES = ./test/encryption/identity ./test/api ./test/api/dns ./test/upgrade ./test/operations ./test/encryption/upshift \
+                 ./test/chaos ./test/access ./test/api/pages ./test/advice ./test/hostile
 # Each test of these packages is long, or needs Consul or the last release. With -short, linking them would only cost time.
 WITHOUT_SHORT_TESTS = ./test/api/module ./test/upgrade/promise ./test/harness/load ./test/consul/curves ./test/consul/routes
 
