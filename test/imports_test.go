@@ -154,7 +154,7 @@ func below(pkg, prefix string) bool { return pkg == prefix || strings.HasPrefix(
 // Go ignores the replace line of our go.mod when another program imports our packages, and Raft does not compile without it.
 func TestImportsOfOtherProgramsNeedNoReplace(t *testing.T) {
 	t.Parallel()
-	out, err := exec.Command("go", "list", "-deps", "lictor/gossip", "lictor/rpc", "lictor/tlsutil").CombinedOutput()
+	out, err := exec.Command("go", "list", "-deps", "lictor/gossip", "lictor/rpc/...", "lictor/tlsutil").CombinedOutput()
 	if err != nil {
 		t.Fatalf("go list: %v: %s", err, out)
 	}
