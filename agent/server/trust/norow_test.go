@@ -2,12 +2,15 @@ package trust_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -64,6 +67,54 @@ func TestEvictionWaitsForServerWithoutRow(t *testing.T) {
 			if strings.Contains(fmt.Sprint(err), test.avoid) || c.activeCA().ID != c.root.ID {
 				t.Errorf("the CA is replaced, or the error has %q: %v", test.avoid, err)
 			}
+		})
+	}
+}
+
+// The advice for a client without a row is a rejoin or an upgrade, and both stop the agent. A new CA in that moment would void its join
+// token or its certificate.
+func TestEvictionWaitsForClientThatFollowsItsAdvice(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("make test-long runs it") // the leader gives the client ten seconds to enlist
+	}
+	const isDown = "client (it has not reported its key yet, and is down now)"
+	for reason, prepare := range map[string]func(*rosterCluster, *wire.EncryptionRow){
+		"created manually":         func(c *rosterCluster, r *wire.EncryptionRow) { r.CA = certificates.Fingerprint(c.root) },
+		"not report which CA":      func(*rosterCluster, *wire.EncryptionRow) {},
+		"not reported its key yet": func(_ *rosterCluster, r *wire.EncryptionRow) { r.CertIssued = true },
+		"cannot follow the servers": func(c *rosterCluster, r *wire.EncryptionRow) {
+			c.note(state.DivergedChange(state.DivergedMember{Node: r.Node, HasAsked: true}))
+		},
+	} {
+		t.Run(reason, func(t *testing.T) {
+			t.Parallel()
+			var agents atomic.Pointer[[]wire.EncryptionRow]
+			show := func(rows ...wire.EncryptionRow) { agents.Store(&rows) }
+			show()
+			c := startRoster(t, servertest.Options{Agents: func() []wire.EncryptionRow { return slices.Clone(*agents.Load()) }})
+			c.leader.Raft.Operators.AfterRemove = nil
+			client := wire.EncryptionRow{Node: "client", Status: "alive", Report: &wire.EncryptionReport{}}
+			prepare(c, &client)
+			show(client)
+			_, err := c.evict(t.Context(), "c", false)
+			wantError(t, err, reason)
+
+			show() // it has left
+			_, err = c.evict(t.Context(), "c", false)
+			wantError(t, err, isDown)
+			if c.activeCA().ID != c.root.ID {
+				t.Fatal("the CA was replaced while the client was down")
+			}
+
+			// It comes back with a certificate of another CA, so it needs no row.
+			if c.state().DivergedMember(client.Node) == nil {
+				show(wire.EncryptionRow{Node: "client", Status: "alive", CA: "another", Report: client.Report})
+			} else {
+				c.admit(client.Node)
+			}
+			go c.evict(t.Context(), "c", false)
+			expect.Eventually(t, "a new CA", func() bool { return c.activeCA().ID != c.root.ID })
 		})
 	}
 }

@@ -72,7 +72,7 @@ type Evictor struct {
 
 	// Only Lead uses the fields below.
 	announced    sync.Map    // the nodes whose eviction this leader has announced in gossip, and that are not revoked yet
-	upgrading    sync.Map    // the names of the agents without a row that an eviction has waited for
+	awaited      sync.Map    // the names of the agents without a row that an eviction waits for
 	hasRechecked atomic.Bool // see recheckAll
 }
 

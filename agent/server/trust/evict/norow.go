@@ -73,7 +73,7 @@ func (e *Evictor) awaitRows(ctx context.Context, force bool) error {
 		return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", plural.ShortList(missing), advice)
 	}
 	if err == nil {
-		e.upgrading.Clear()
+		e.awaited.Clear()
 	}
 	return err
 }
@@ -94,36 +94,39 @@ func (e *Evictor) agentsWithoutRows(ctx context.Context, servers []*wire.RaftSer
 	for i := range agents {
 		a := &agents[i]
 		isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
-		if lacksRow(a) && a.CertIssued && a.Report != nil { // without a report, it may be the former name of a member
-			e.upgrading.Store(a.Node, true)
-		}
+		var why string
 		switch {
 		case !lacksRow(a):
 		case a.CertIssued && isInRaft:
-			missing = append(missing, a.Node+" (this server must report its key first, even with -force)")
+			why = "this server must report its key first, even with -force"
 		case force:
 		case isInRaft && !canSpareServer && (e.cannotFollow(a.Node) || slices.Contains(cas, a.CA)):
-			missing, advice = append(missing, a.Node+" (this server must rejoin, but not yet)"), adviseSpareServer
+			why, advice = "this server must rejoin, but not yet", adviseSpareServer
 		case e.cannotFollow(a.Node):
-			missing = append(missing, a.Node+" (it cannot follow the servers: rejoin it with a join token)")
+			why = "it cannot follow the servers: rejoin it with a join token"
 		case a.CertIssued: // it has just started, or is not back yet after a restore
-			missing = append(missing, a.Node+" (it has not reported its key yet)")
+			why = "it has not reported its key yet"
 		case a.CA == "":
-			missing = append(missing, a.Node+" (it does not report which CA it needs)")
+			why = "it does not report which CA it needs"
 		case slices.Contains(cas, a.CA):
-			missing = append(missing, a.Node+" (its certificate was created manually: rejoin it with a join token)")
+			why = "its certificate was created manually: rejoin it with a join token"
 		}
+		if why != "" {
+			missing = append(missing, a.Node+" ("+why+")")
+		}
+		e.noteAwaited(a, why != "")
 	}
-	if !force {
-		isSettled := func(node string) bool {
-			return hasRow[wire.Fold(node)] || roster.HasName(evicted, node) || e.wasEvictedSinceJoin(node)
-		}
-		for _, node := range e.downServers(servers, isSettled) {
-			missing = append(missing, node+" (this server is down: start it, or remove it with lictor force-leave)")
-		}
+	if force {
+		return missing, advice, nil
 	}
-	if len(missing) == 0 && !force {
-		for _, node := range e.notBackFromUpgrade(hasRow) {
+	isSettled := func(node string) bool {
+		return hasRow[wire.Fold(node)] || roster.HasName(evicted, node) || e.wasEvictedSinceJoin(node)
+	}
+	for _, node := range e.downServers(servers, isSettled) {
+		missing = append(missing, node+" (this server is down: start it, or remove it with lictor force-leave)")
+	}
+	if len(missing) == 0 {
+		for _, node := range e.awaitedAndDown(isSettled) {
 			missing = append(missing, node+" (it has not reported its key yet, and is down now)")
 		}
 	}
@@ -177,11 +180,22 @@ func hasServerToSpare(servers []*wire.RaftServer, agents []wire.EncryptionRow) b
 	return alive-1 > voters/2
 }
 
-// notBackFromUpgrade returns the agents for whose rows this leader has waited, and that have none yet. An upgrade or a rejoin stops an agent,
-// and the eviction must not go on in just that moment.
-func (e *Evictor) notBackFromUpgrade(hasRow map[string]bool) (nodes []string) {
-	for key := range e.upgrading.Range {
-		if node := key.(string); !hasRow[wire.Fold(node)] && !e.wasEvictedSinceJoin(node) {
+// noteAwaited remembers an agent that the eviction waits for. The operator will now upgrade or rejoin it, which stops it, and a new CA in just
+// that moment would void its certificate or its join token. Servers that rejoin are left to downServers.
+func (e *Evictor) noteAwaited(a *wire.EncryptionRow, isMissing bool) {
+	hasSpoken := a.Report != nil || e.cannotFollow(a.Node) // otherwise it may be dead, or the former name of a member
+	switch {
+	case isMissing && hasSpoken && (a.CertIssued || !a.Server):
+		e.awaited.Store(a.Node, true)
+	case !isMissing && a.Report != nil:
+		e.awaited.Delete(a.Node)
+	}
+}
+
+// awaitedAndDown returns the agents of noteAwaited that are not settled yet.
+func (e *Evictor) awaitedAndDown(isSettled func(node string) bool) (nodes []string) {
+	for key := range e.awaited.Range {
+		if node := key.(string); !isSettled(node) {
 			nodes = append(nodes, node)
 		}
 	}
