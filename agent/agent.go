@@ -6,6 +6,7 @@
 //	agent.go       the Agent, which holds the parts
 //	start.go       New and Start: builds all parts, and then runs them
 //	reload.go      prepares, tries and applies new settings
+//	reloadfiles.go reloads the operator's files
 //	stop.go        Leave and Shutdown
 //	lifecycle.go   runs the tasks of the parts
 //	restore.go     builds a server's data directory from a snapshot, before its first start

@@ -48,7 +48,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 	a.writer = a.router.Writer(func() bool { return members.TakeWriteIDs(a.lan.ServerMembers(), cfg.Node.Datacenter) })
 }
 
-// lanPinger implements rpc.Pinger with the agent's LAN pool, which is opened after the router.
+// lanPinger implements rpcclient.Pinger with the agent's LAN pool, which is opened after the router.
 type lanPinger struct{ a *Agent }
 
 func (p lanPinger) Ping(server string) bool {

@@ -4,7 +4,7 @@
 //
 // The gossip key proves that a member belongs to the cluster. It does not prove which member it is: any holder of the
 // key can send messages in the name of any member. The package limits the damage that forged messages can do, but
-// cannot detect them. To identify a single node, use its certificate, as package rpc does.
+// cannot detect them. To identify a single node, use its certificate, as package rpc/server does.
 //
 // An incoming message passes three layers. The link (link.go) owns the sockets and decrypts. memberlist detects failures,
 // and exchanges whole member lists over TCP, which it calls push/pull. The guard (guard.go) checks each message that

@@ -16,7 +16,7 @@ var (
 	seed  = flag.Uint64("seed", 1, "the seed of the random rules")
 )
 
-// evaluator answers the same questions as acl.Rules, as acl.md says it and as slowly as that is.
+// evaluator answers the same questions as acl.Rules, as docs/reference/access-control.md says it and as slowly as that is.
 type evaluator struct {
 	allow bool // the default policy
 	rules []acl.Rule

@@ -16,7 +16,7 @@ import (
 // Gossip can mark a running agent as failed, for example if the agent gets no processor time. A client then keeps its role. A server does
 // not: its role needs no ACL token, so it must not pass to the next owner of a dead server's address.
 //
-// Calls without a role wait for gossip: see TestACallWaitsUntilGossipKnowsTheCaller in package rpc.
+// Calls without a role wait for gossip: see TestACallWaitsUntilGossipKnowsTheCaller in package rpc/client.
 func TestRolesInEachStateOfGossip(t *testing.T) {
 	const advertised, behindNAT = "10.0.0.2", "10.1.0.2"
 	conns := rpcclient.NewPool(rpcclient.PoolConfig{})

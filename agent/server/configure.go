@@ -214,7 +214,7 @@ func (a AgentParts) leaderConfig(s Settings, certs trust.Settings) leader.Config
 
 // snapshotDialer returns a function that opens a snapshot connection to a server. A server that does not know the
 // caller's address closes such a connection without an answer. So for another datacenter, an ordinary RPC comes first,
-// only for its side effect: if that RPC is refused, this server announces its address there (see rpc.Introducer).
+// only for its side effect: if that RPC is refused, this server announces its address there (see rpcclient.Introducer).
 func (a AgentParts) snapshotDialer(ownDC string) func(ctx context.Context, dc, addr string) (net.Conn, error) {
 	return func(ctx context.Context, dc, addr string) (net.Conn, error) {
 		if dc != ownDC {

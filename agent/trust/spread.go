@@ -10,7 +10,7 @@ import (
 
 // This file prevents a thundering herd. When all client agents react to the same event, each first waits for a random part of a
 // window that grows with the number of agents. So the servers see the same rate of calls in a cluster of any size. The leader's
-// timeouts grow accordingly: see package server/trust.
+// timeouts grow accordingly: see package secureplan.
 //
 // The news itself is spread too. Each agent asks its server to hold the answer back for a random time, so that a server does not wake
 // thousands of queries at once, and changes that follow each other cost one answer. That time counts towards the wait for a step of the plan.

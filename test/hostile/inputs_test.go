@@ -20,7 +20,7 @@ import (
 	"lictor/test/harness"
 )
 
-// What an agent is sent by outsiders (threats.md), one row each. An agent in the
+// What an agent is sent by outsiders (docs/reference/security.md), one row each. An agent in the
 // clear and one that is encrypted get every row; both live through all of them,
 // and what they hold does not grow by what an outsider claims.
 

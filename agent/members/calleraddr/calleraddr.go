@@ -57,7 +57,7 @@ type Config struct {
 	Log                        hclog.Logger
 }
 
-// Tracker tracks the source addresses of this agent's calls. It implements rpc.Introducer.
+// Tracker tracks the source addresses of this agent's calls. It implements rpcclient.Introducer.
 type Tracker struct {
 	cfg     Config
 	conns   *rpcclient.Pool
@@ -90,7 +90,7 @@ func (c *Tracker) Announced(remote bool) (addrs []netip.Addr) {
 	return addrs
 }
 
-// Introduce implements rpc.Introducer. It is called after a server has refused a call from an unknown caller. It announces the
+// Introduce implements rpcclient.Introducer. It is called after a server has refused a call from an unknown caller. It announces the
 // source address that this server sees, and reports whether the call should be retried.
 func (c *Tracker) Introduce(ctx context.Context, server rpcclient.Target) bool {
 	announcedAt, err := c.ask(ctx, server)

@@ -54,7 +54,6 @@
 //	sessions.go      session TTLs
 //	tombstones.go    deletes the tombstones of keys
 //	coordinates.go   writes network coordinates in batches
-//	format.go        upgrades the format of the log
 //	takeover.go      sharing a cluster with servers of Consul
 //
 // For operators:

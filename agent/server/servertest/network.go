@@ -26,7 +26,7 @@ func (n *Network) Listen() (net.Listener, error) {
 	return n.memory.Listen(anyPort)
 }
 
-// Dial implements rpc.Dialer.
+// Dial implements rpcclient.Dialer.
 func (n *Network) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return n.memory.Dial(ctx, callerAddr, addr)
 }

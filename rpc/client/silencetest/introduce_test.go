@@ -10,7 +10,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Introduce implements rpc.Introducer.
+// Introduce implements rpcclient.Introducer.
 func (c *cluster) Introduce(_ context.Context, t rpcclient.Target) bool {
 	for _, s := range c.servers {
 		if s.Target == t {

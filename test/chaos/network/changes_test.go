@@ -119,7 +119,7 @@ func TestInterruptedEvict(t *testing.T) {
 }
 
 // A server comes back when the others have just removed the gossip key of an evicted machine. For a moment, the trust statement still
-// names that key. Few runs hit that moment: TestStaleServersDoNotBringBackAGossipKey in agent/trust has all its cases.
+// names that key. Few runs hit that moment: TestWhichGossipKeyIsTaken in agent/trust has more cases.
 func TestServerReturnsWithTheStolenKey(t *testing.T) {
 	each(t, func(c *cluster) {
 		stolen := c.AddClient("stolen")

@@ -37,7 +37,7 @@ func (w *world) announceCAs(dc dcID) bool {
 	if !w.leadersTalk() || !w.leadersKeyring(other).keys.has(w.leadersKeyring(dc).primary) {
 		return false
 	}
-	if w.obeys(awaitRemoteStatement) { // Reconciler.AwaitRemote
+	if w.obeys(awaitRemoteStatement) { // Publisher.AwaitRemote
 		if w.dcs[other].committed.remote.Number < own.chain.Number {
 			w.followStatements(other, impatient)
 		}
@@ -98,7 +98,7 @@ func (w *world) endOrphanedChange(dc dcID) {
 	}
 }
 
-// followDatacenter stands for Reconciler.followDatacenter.
+// followDatacenter stands for Publisher.followDatacenter.
 func (w *world) followDatacenter(dc dcID, p patience) {
 	if !w.hasTwoDatacenters() {
 		return
@@ -120,7 +120,7 @@ func (w *world) followStatements(dc dcID, p patience) (witnesses set[node]) {
 	return found.witnesses
 }
 
-// followGossipKey stands for Reconciler.followGossipKey.
+// followGossipKey stands for Publisher.followGossipKey.
 func (w *world) followGossipKey(dc dcID, witnesses set[node]) {
 	l := w.dcs[dc].committed
 	change := keyChange{phase: wire.KeysInstall, key: l.remote.key, origin: dc, local: true, without: l.open.nodes}

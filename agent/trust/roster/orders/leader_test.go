@@ -364,7 +364,7 @@ var nextStatement = memoize(func(f facts) *statement {
 	return nil
 })
 
-// draft stands for Reconciler.facts and Reconciler.draft. It returns the statement that is due, or nil.
+// draft stands for Publisher.facts and Publisher.draft. It returns the statement that is due, or nil.
 func (w *world) draft(dc dcID) *statement {
 	d := &w.dcs[dc]
 	l := d.committed
@@ -383,7 +383,7 @@ func (w *world) draft(dc dcID) *statement {
 	return nextStatement(f)
 }
 
-// publishAll stands for Reconciler.Publish.
+// publishAll stands for Publisher.Publish.
 func (w *world) publishAll(dc dcID) {
 	for before := (*log)(nil); before != w.dcs[dc].committed; {
 		before = w.dcs[dc].committed
@@ -391,7 +391,7 @@ func (w *world) publishAll(dc dcID) {
 	}
 }
 
-// publish stands for one round of Reconciler.Publish. The thief signs nothing for the cluster.
+// publish stands for one round of Publisher.Publish. The thief signs nothing for the cluster.
 func (w *world) publish(dc dcID) { w.publishWith(dc, w.followers(w.dcs[dc].leader)) }
 
 func (w *world) publishWith(dc dcID, signers set[node]) {
@@ -405,7 +405,7 @@ func (w *world) publishWith(dc dcID, signers set[node]) {
 	})
 }
 
-// withProofs stands for Reconciler.completeProofs.
+// withProofs stands for Publisher.completeProofs.
 func withProofs(c *chain, signers, voters set[node]) *chain {
 	if isProven(proof{c, voters}) {
 		return c

@@ -141,7 +141,7 @@ type planAnswer struct {
 	isOwnLog bool
 }
 
-// statementAfter stands for Reconciler.statementAfter.
+// statementAfter stands for Reconciler.followStatements.
 var statementAfter = memoize(func(p planAnswer) *statement {
 	offered := p.chain.missing(p.current)
 	if p.isOwnLog {
