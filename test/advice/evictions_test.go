@@ -129,10 +129,18 @@ func TestAdviceForAgentWithoutRow(t *testing.T) {
 	t.Parallel()
 	for name, follow := range map[string]func(s, client console, message string) (flags string){
 		"join token": func(s, client console, _ string) string {
+			client.runs("leave")
+			s.says("evict -yes s2", "c1 (it is down: start it, with a join token")
 			client.Kill()
 			harness.Configure(s.t, client.Agent)
 			client.restart("-join-token=" + harness.JoinToken(s.t, s.c, s.Agent))
 			client.writes()
+			return ""
+		},
+		"evict it too": func(s, client console, _ string) string {
+			client.runs("leave")
+			s.says("evict -yes s2", "or evict it too")
+			s.says("evict -yes c1", evictionDone)
 			return ""
 		},
 		"force": func(s, _ console, message string) string { return advised(s.t, message, `run it with (-\w+)`) },

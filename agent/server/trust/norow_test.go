@@ -78,9 +78,13 @@ func TestEvictionWaitsForClientThatFollowsItsAdvice(t *testing.T) {
 	if testing.Short() {
 		t.Skip("make test-long runs it") // the leader gives the client ten seconds to enlist
 	}
-	const isDown = "client (it has not reported its key yet, and is down now)"
+	const isDown = "client (it is down: start it"
 	for reason, prepare := range map[string]func(*rosterCluster, *wire.EncryptionRow){
-		"created manually":         func(c *rosterCluster, r *wire.EncryptionRow) { r.CA = certificates.Fingerprint(c.root) },
+		"created manually": func(c *rosterCluster, r *wire.EncryptionRow) { r.CA = certificates.Fingerprint(c.root) },
+		"manually: rejoin": func(c *rosterCluster, r *wire.EncryptionRow) { // it has a row, and still uses its hand-made certificate
+			c.admit(r.Node)
+			r.CA = certificates.Fingerprint(c.root)
+		},
 		"not report which CA":      func(*rosterCluster, *wire.EncryptionRow) {},
 		"not reported its key yet": func(_ *rosterCluster, r *wire.EncryptionRow) { r.CertIssued = true },
 		"cannot follow the servers": func(c *rosterCluster, r *wire.EncryptionRow) {
@@ -97,23 +101,19 @@ func TestEvictionWaitsForClientThatFollowsItsAdvice(t *testing.T) {
 			client := wire.EncryptionRow{Node: "client", Status: "alive", Report: &wire.EncryptionReport{}}
 			prepare(c, &client)
 			show(client)
-			_, err := c.evict(t.Context(), "c", false)
+			defer background(t, c.leader.Trust.Lead)()
+			_, err := evictAt(t.Context(), c.leader, "c", false)
 			wantError(t, err, reason)
 
 			show() // it has left
-			_, err = c.evict(t.Context(), "c", false)
+			_, err = evictAt(t.Context(), c.leader, "c", false)
 			wantError(t, err, isDown)
 			if c.activeCA().ID != c.root.ID {
 				t.Fatal("the CA was replaced while the client was down")
 			}
 
-			// It comes back with a certificate of another CA, so it needs no row.
-			if c.state().DivergedMember(client.Node) == nil {
-				show(wire.EncryptionRow{Node: "client", Status: "alive", CA: "another", Report: client.Report})
-			} else {
-				c.admit(client.Node)
-			}
-			go c.evict(t.Context(), "c", false)
+			c.admit(client.Node)
+			show(wire.EncryptionRow{Node: client.Node, Status: "alive", CertIssued: true})
 			expect.Eventually(t, "a new CA", func() bool { return c.activeCA().ID != c.root.ID })
 		})
 	}

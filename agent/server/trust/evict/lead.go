@@ -90,6 +90,7 @@ const evictionRetry = 2 * time.Second
 // Lead is the leader's loop for evictions. It returns when ctx ends.
 func (e *Evictor) Lead(ctx context.Context) {
 	e.announced.Clear()
+	e.awaited.Clear()
 	e.hasRechecked.Store(false)
 	for ctx.Err() == nil {
 		e.attemptEvictions(ctx)

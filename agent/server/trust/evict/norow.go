@@ -119,15 +119,14 @@ func (e *Evictor) agentsWithoutRows(ctx context.Context, servers []*wire.RaftSer
 	if force {
 		return missing, advice, nil
 	}
-	isSettled := func(node string) bool {
-		return hasRow[wire.Fold(node)] || roster.HasName(evicted, node) || e.wasEvictedSinceJoin(node)
-	}
+	isEvicted := func(node string) bool { return roster.HasName(evicted, node) || e.wasEvictedSinceJoin(node) }
+	isSettled := func(node string) bool { return hasRow[wire.Fold(node)] || isEvicted(node) }
 	for _, node := range e.downServers(servers, isSettled) {
 		missing = append(missing, node+" (this server is down: start it, or remove it with lictor force-leave)")
 	}
-	if len(missing) == 0 {
-		for _, node := range e.awaitedAndDown(isSettled) {
-			missing = append(missing, node+" (it has not reported its key yet, and is down now)")
+	if len(missing) == 0 { // so no awaited agent is running
+		for _, node := range slices.DeleteFunc(e.awaitedNames(), isEvicted) {
+			missing = append(missing, node+" (it is down: start it, with a join token if it needs one, or evict it too)")
 		}
 	}
 	return missing, advice, nil
@@ -187,17 +186,14 @@ func (e *Evictor) noteAwaited(a *wire.EncryptionRow, isMissing bool) {
 	switch {
 	case isMissing && hasSpoken && (a.CertIssued || !a.Server):
 		e.awaited.Store(a.Node, true)
-	case !isMissing && a.Report != nil:
+	case !isMissing && !a.IsAway():
 		e.awaited.Delete(a.Node)
 	}
 }
 
-// awaitedAndDown returns the agents of noteAwaited that are not settled yet.
-func (e *Evictor) awaitedAndDown(isSettled func(node string) bool) (nodes []string) {
-	for key := range e.awaited.Range {
-		if node := key.(string); !isSettled(node) {
-			nodes = append(nodes, node)
-		}
+func (e *Evictor) awaitedNames() (nodes []string) {
+	for node := range e.awaited.Range {
+		nodes = append(nodes, node.(string))
 	}
 	slices.Sort(nodes)
 	return nodes
