@@ -3,7 +3,6 @@ package encryption
 import (
 	"crypto/tls"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"testing"
@@ -57,9 +56,7 @@ func TestDevAgentGoesWithoutTakenPorts(t *testing.T) {
 			t.Parallel()
 			a := devAgentNamed(t, harness.NewChecked(t), program, "dev")
 			for _, port := range []string{"8400", "8501"} {
-				ln, err := net.Listen("tcp", a.Addr(port))
-				harness.Must(t, err)
-				defer ln.Close()
+				defer harness.Listen(t, a.Addr(port)).Close()
 			}
 			harness.Must(t, a.Launch())
 			harness.WantLog(t, a, 0, `Client Addr: `)

@@ -34,8 +34,7 @@ func TestConfigurationsInUse(t *testing.T) {
 			"check": harness.Keys{"args": []string{"true"}, "interval": "1h", "status": "failing"}},
 		"watches": []harness.Keys{{"type": "connect_roots", "args": []string{"true"}}},
 	})
-	taken, err := net.Listen("tcp", server.Addr("8400"))
-	harness.Must(t, err)
+	taken := harness.Listen(t, server.Addr("8400"))
 	t.Cleanup(func() { taken.Close() })
 
 	// A client that finds the server in a cloud. The stand-in answers as EC2 does.
