@@ -176,6 +176,40 @@ func TestRotationsAndJoinTokens(t *testing.T) {
 	}
 }
 
+// Each change of the CAs also wakes the leader's loop that revokes dead tokens. The command names them, even if that loop is first.
+func TestCommandsNameTokensThatTheLoopHasRevoked(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		rotations int // before the command
+		method    string
+		request   any
+	}{
+		"drop-cross-signatures": {1, wire.MethodAuthorityDropCrossSignatures, &wire.DropCrossSignaturesRequest{}},
+		"the seventh rotation":  {6, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startRoster(t, servertest.Options{})
+			fleet, leaked := c.token(wire.CreateJoinTokenRequest{Uses: 10}), c.token(wire.CreateJoinTokenRequest{})
+			servertest.AnswerTo[wire.Empty](t, c.leader.Methods, wire.MethodAuthorityRevokeToken, &wire.RevokeJoinTokenRequest{ID: leaked.ID})
+			for range test.rotations {
+				rotateAndFinish(t, c.leader)
+			}
+			background(t, func(ctx context.Context) { _ = c.leader.Trust.CA.Expire(ctx) })
+			before, _ := c.state().CARoots(nil)
+			letLoopGoFirst := func() {
+				if index, _ := c.state().CARoots(nil); index > before {
+					expect.Eventually(t, "the loop revokes the token", func() bool { return !c.isOpen(fleet.ID) })
+				}
+			}
+			c.leader.Raft.Locked(func() { c.leader.Raft.AfterApply = letLoopGoFirst })
+			if reply := changeCA(t, c.leader, test.method, test.request); !slices.Equal(reply.RevokedTokens, []string{fleet.ID}) {
+				t.Errorf("the reply names %q, want %q", reply.RevokedTokens, fleet.ID)
+			}
+		})
+	}
+}
+
 // startWithFirstCA starts a leader without TLS, whose first CA is valid for some days.
 func startWithFirstCA(t *testing.T, days time.Duration, o servertest.Options) (*servertest.Node, []byte) {
 	t.Helper()

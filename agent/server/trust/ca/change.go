@@ -181,12 +181,13 @@ func (rot *Rotator) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCARequ
 	if err := rot.CheckNoSecondaries(ctx); err != nil {
 		return err
 	}
+	openTokens := rot.cfg.Certificates.OpenTokens()
 	if err := rot.rotateCA(ctx); err != nil {
 		return err
 	}
 	reply.Away = rot.cfg.Plan.Away() // the agents that cannot take part in the change now, such as failed ones
 	var err error
-	if reply.RevokedTokens, err = rot.revokeDeadTokens(ctx); err != nil { // the new cross-signature may have displaced the oldest
+	if reply.RevokedTokens, err = rot.revokeDeadTokens(ctx, openTokens); err != nil { // the new cross-signature may have displaced the oldest
 		return err
 	}
 	for _, t := range rot.cfg.Certificates.OpenTokens() {

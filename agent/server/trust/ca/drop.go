@@ -38,9 +38,10 @@ func (rot *Rotator) finishCAChange(ctx context.Context, req *wire.DropOldCAsRequ
 			}
 		}
 	}
+	openTokens := rot.cfg.Certificates.OpenTokens()
 	err := rot.dropOldCAs(ctx, dropOptions{force: req.Force})
 	if err == nil {
-		reply.RevokedTokens, err = rot.revokeDeadTokens(ctx)
+		reply.RevokedTokens, err = rot.revokeDeadTokens(ctx, openTokens)
 	}
 	return err
 }
@@ -216,7 +217,7 @@ func (rot *Rotator) dropExpired(ctx context.Context, ws state.WatchSet) error {
 			return err
 		}
 	}
-	_, err := rot.revokeDeadTokens(ctx)
+	_, err := rot.revokeDeadTokens(ctx, nil)
 	return err
 }
 

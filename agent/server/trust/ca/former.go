@@ -65,7 +65,7 @@ func (rot *Rotator) recordFormerCAs(ctx context.Context, cas []*wire.CARoot) err
 // MarkStolen records the former CAs whose keys an evicted machine has had from its time as a server. Agents need no new CA then,
 // but programs and join tokens do. It returns the result of revokeDeadTokens.
 func (rot *Rotator) MarkStolen(ctx context.Context, identityKeys []string) ([]string, error) {
-	s := rot.cfg.State()
+	s, openTokens := rot.cfg.State(), rot.cfg.Certificates.OpenTokens()
 	for _, former := range certificates.FormerCAs(s) {
 		hasHadKey := func(key string) bool {
 			row := s.RosterRow(key)
@@ -78,7 +78,7 @@ func (rot *Rotator) MarkStolen(ctx context.Context, identityKeys []string) ([]st
 			}
 		}
 	}
-	return rot.revokeDeadTokens(ctx)
+	return rot.revokeDeadTokens(ctx, openTokens)
 }
 
 // unlistFormerCAs removes the former CAs from the roots that services get. The next change of the CAs wakes the queries for those.
@@ -101,6 +101,7 @@ func (rot *Rotator) dropCrossSignatures(ctx context.Context, _ *wire.DropCrossSi
 	if err != nil {
 		return err
 	}
+	openTokens := rot.cfg.Certificates.OpenTokens()
 	err = rot.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
 		if len(roots) != 1 || roots[0].ID != activeCA.ID {
 			return nil, errUnfinishedChange
@@ -114,7 +115,7 @@ func (rot *Rotator) dropCrossSignatures(ctx context.Context, _ *wire.DropCrossSi
 		return err
 	}
 	rot.log.Info("dropped the cross-signatures of the cluster's CA", "name", activeCA.Name, "id", activeCA.ID)
-	reply.RevokedTokens, err = rot.revokeDeadTokens(ctx)
+	reply.RevokedTokens, err = rot.revokeDeadTokens(ctx, openTokens)
 	return err
 }
 
@@ -138,8 +139,9 @@ func (rot *Rotator) dropExpiredCrossSignatures(ctx context.Context) error {
 }
 
 // revokeDeadTokens revokes the join tokens with which no agent can recognize the servers, or tell them from a thief. A token names the
-// oldest CA that the cluster has at its creation: see caHashForToken. It returns the IDs of those with uses left.
-func (rot *Rotator) revokeDeadTokens(ctx context.Context) ([]string, error) {
+// oldest CA that the cluster has at its creation: see caHashForToken. It returns the IDs of the dead tokens in wereOpen that have uses left.
+// A command lists those before its change of the CAs, because that change wakes Expire, which may revoke them first.
+func (rot *Rotator) revokeDeadTokens(ctx context.Context, wereOpen []*wire.JoinToken) (unspent []string, _ error) {
 	s := rot.cfg.State()
 	activeCA := certificates.ActiveRoot(s, nil)
 	if activeCA == nil {
@@ -151,7 +153,14 @@ func (rot *Rotator) revokeDeadTokens(ctx context.Context) ([]string, error) {
 			deadBefore = max(deadBefore, former.CreateIndex)
 		}
 	}
-	return rot.cfg.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return t.CreateIndex < deadBefore })
+	isDead := func(t *wire.JoinToken) bool { return t.CreateIndex < deadBefore }
+	for _, t := range wereOpen {
+		if isDead(t) && len(t.UsedBy) < t.Uses {
+			unspent = append(unspent, t.ID)
+		}
+	}
+	_, err := rot.cfg.Certificates.RevokeTokens(ctx, isDead)
+	return unspent, err
 }
 
 // stolenActiveCA returns a problem if the cluster signs with a CA that an eviction had replaced. An earlier build may have stored such a CA. And
