@@ -67,9 +67,7 @@ func (p *Pool) awaitDial(ctx context.Context, t Target, traits Traits) error {
 	if !isLargeCluster || !p.wouldDial(t, traits) || len(p.slowServers(r.Servers(t.Datacenter))) == 0 {
 		return ctx.Err()
 	}
-	verdict, _ := p.gossipPings.Do(ctx, t.key(), func() (dialVerdict, error) {
-		return p.compareWithSlowServers(r, t), nil
-	})
+	verdict := p.awaitVerdict(ctx, r, t, traits)
 	switch {
 	case ctx.Err() != nil, !p.wouldDial(t, traits): // the connection to t may have answered meanwhile
 	case verdict == noAnswerToPing:
@@ -78,6 +76,21 @@ func (p *Pool) awaitDial(ctx context.Context, t Target, traits Traits) error {
 		return p.awaitSlowConnection(ctx, r, t, traits)
 	}
 	return ctx.Err()
+}
+
+// awaitVerdict compares t with the slow servers. It returns early if ctx ends, or the connection to t answers. A gossip ping cannot be
+// cancelled, so the comparison has a goroutine of its own.
+func (p *Pool) awaitVerdict(ctx context.Context, r *routing, t Target, traits Traits) dialVerdict {
+	comparison := p.gossipPings.DoChan(t.Addr, func() (any, error) { return p.compareWithSlowServers(r, t), nil })
+	for appeared := r.ServerAppeared(); ctx.Err() == nil && p.wouldDial(t, traits); appeared = r.ServerAppeared() {
+		select {
+		case result := <-comparison:
+			return result.Val.(dialVerdict)
+		case <-appeared:
+		case <-ctx.Done():
+		}
+	}
+	return noAnswerToPing
 }
 
 // awaitSlowConnection returns nil when the connection to t has answered, or the slow connection has had its time. It returns an error that

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sync/singleflight"
 
-	"lictor/internal/flight"
 	"lictor/internal/limit/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/internal/traffic"
@@ -75,7 +75,7 @@ type Pool struct {
 	monitors     sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
 	dedicated    sync.Map                        // a set of *dialledConn: the open connections from Dial
 	nodes        atomic.Int64                    // the size of the cluster; a client agent's router sets it for each call
-	gossipPings  flight.Group[serverKey, dialVerdict]
+	gossipPings  singleflight.Group              // of dialVerdict, by address
 	health       healthTable
 	largeReplies *rpc.Budget
 	arriving     atomic.Int64 // the bytes of the announced replies that are not decoded yet

@@ -218,6 +218,25 @@ func TestAStallAtAnyMoment(t *testing.T) {
 	}
 }
 
+// In a stall, the gossip pings that compare the servers take a second. They do not hold up a call whose caller has given up.
+func TestPingsHoldUpNoCall(t *testing.T) {
+	const length, patience = time.Minute, 1500 * time.Millisecond
+	for _, method := range []string{wire.MethodKVSGet, wire.MethodKVSApply} {
+		simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
+			c.read()
+			c.stall(length)
+			for end := time.Now().Add(length); time.Now().Before(end); {
+				ctx, cancel := context.WithTimeout(c.ctx, patience)
+				c.router.Call(ctx, method, &wire.KeyRequest{}, new(any), rpcroute.CallOptions{})
+				cancel()
+				if deadline, _ := ctx.Deadline(); time.Since(deadline) > 0 {
+					t.Fatalf("%s ended %s after its deadline", method, time.Since(deadline))
+				}
+			}
+		})
+	}
+}
+
 // The stall begins between the pings for two servers, so the first has not proved better.
 func TestAStallBetweenTwoPings(t *testing.T) {
 	for offset := time.Second; offset < 2*time.Second; offset += 50 * time.Millisecond {
