@@ -37,8 +37,8 @@ func (b *browser) leavesBy(leave func()) {
 	b.t.Helper()
 	eval[bool](b, `window.isOld = true, ((r) => (r.open("GET", location.href, false), r.send()))(new XMLHttpRequest()), true`)
 	leave()
-	eval[bool](b, `history.back(), true`)
-	b.holds(`document.querySelector("textarea") !== null && document.readyState === "complete"`)
+	eval[bool](b, `window.isLeft = true, history.back(), true`) // this page may have a text area too
+	b.holds(`!("isLeft" in window) && document.querySelector("textarea") !== null && document.readyState === "complete"`)
 	if eval[bool](b, `"isOld" in window`) {
 		b.t.Error("the page came from the back/forward cache")
 	}
