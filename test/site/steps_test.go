@@ -56,9 +56,9 @@ var steps = []step{
 	{
 		name: "lose-quorum", do: loseQuorum,
 		needsItsAgent: []subject{scrapes},
-		// The Services page is a read that the leader answers. The lock command must stop its child when it cannot renew its session
-		// for 15 seconds. The session of the library's lock has no TTL, so that lock must stay.
-		needsQuorum: []subject{writes, reads, servicePage, commandLock, commandWaiter, libraryWaiter},
+		// The lock command must stop its child when it cannot renew its session for 15 seconds. The session of the library's lock has no
+		// TTL, so that lock must stay.
+		needsQuorum: []subject{writes, reads, commandLock, commandWaiter, libraryWaiter},
 		// Blocking queries end with their server.
 		// When the servers come back, DNS fails or is out of date, and HAProxy can lose all instances.
 		consulFails: []subject{lookups, resolverInstances, discovery, haproxyInstances, webRequests},
