@@ -11,10 +11,7 @@ const baseOf = (form) => baseFields(form).map((field) => field.value);
 const isBox = (field) => field.type === "checkbox";
 const propertyOf = (field) => isBox(field) ? "checked" : "value";
 const keyOf = (field) => isBox(field) ? field.name + "=" + field.value : field.name;
-
-function hasDraft(form) {
-  return visibleFields(form).some((field) => isBox(field) ? field.checked !== field.defaultChecked : field.value !== field.defaultValue);
-}
+const hasDraft = (form) => visibleFields(form).some(isChanged);
 
 // addNote puts a line at the top of a form, unless it is there already.
 function addNote(form, kind, ...content) {

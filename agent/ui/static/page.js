@@ -1,5 +1,18 @@
-// Numbers the lines of the editor, and copies commands. Every page works without this script.
+// Notices early input, numbers the lines of the editor, and copies commands. Every page works without this script.
 "use strict";
+
+// isChanged reports whether a field differs from how the agent has sent it.
+function isChanged(field) {
+  if (field.options) return field.selectedIndex !== Math.max(0, [...field.options].findIndex((option) => option.defaultSelected));
+  return field.type === "checkbox" ? field.checked !== field.defaultChecked : field.value !== field.defaultValue;
+}
+
+// On a slow link, somebody can type before the scripts have come. Once all of them listen, they learn of it like of any other input.
+addEventListener("DOMContentLoaded", () => {
+  for (const field of document.querySelectorAll("input, textarea, select")) {
+    if (isChanged(field)) field.dispatchEvent(new Event("input", { bubbles: true }));
+  }
+});
 
 document.addEventListener("click", (event) => {
   const text = event.target.closest("[data-copy]")?.dataset.copy;
