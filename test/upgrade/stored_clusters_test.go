@@ -26,7 +26,7 @@ type storedCluster struct {
 
 	servers, clients, evicted []*harness.Agent
 	revoked                   []*harness.Agent // shut out of RPC like the evicted agents, but they still have the gossip key
-	absent                    *harness.Agent   // the last client, if it stays down until a server has been evicted
+	absent                    *harness.Agent   // the last client, if it misses a restore and the eviction of a server
 }
 
 // openCluster starts the agents of an archive, and checks that nothing is lost. The long form then goes on to change the cluster.
@@ -42,6 +42,7 @@ func openCluster(t *testing.T, archive string, clocks *harness.Clocks) {
 	if testing.Short() {
 		return
 	}
+	c.stopAbsent()
 	c.restoreIntoSameCluster()
 	c.joinWithStoredToken()
 	c.evictWhileClientIsDown()
@@ -113,7 +114,9 @@ func (c *storedCluster) awaitStoredResponses() {
 	for _, old := range c.stored.Agents[1:] {
 		a, err := c.Agent(old.Name)
 		harness.Must(c.t, err)
-		harness.Await(c.t, "the data of "+a.Name, func() error { return old.Responses.compare(a, "") })
+		if a != c.absent {
+			harness.Await(c.t, "the data of "+a.Name, func() error { return old.Responses.compare(a, "") })
+		}
 	}
 }
 
@@ -170,6 +173,17 @@ func (c *storedCluster) restoreIntoNewCluster() {
 	harness.Await(c.t, "the data of the snapshot", func() error { return c.stored.Agents[0].Responses.compare(s, "") })
 }
 
+// stopAbsent stops the last client as soon as it has a row and a trust statement, unless the archive has given it both.
+func (c *storedCluster) stopAbsent() {
+	if c.absent != nil {
+		return
+	}
+	c.absent = c.clients[len(c.clients)-1]
+	harness.WantLog(c.t, c.absent, 0, "the cluster has recorded the key of this agent")
+	awaitTrust(c.t, c.Cluster, "all servers", func(s storedTrust) bool { return s.servers == len(c.servers) })
+	c.absent.Kill()
+}
+
 func (c *storedCluster) restoreIntoSameCluster() {
 	_, err := c.servers[0].Do(http.MethodDelete, "/v1/kv/?recurse", nil)
 	harness.Must(c.t, err)
@@ -190,12 +204,6 @@ func (c *storedCluster) joinWithStoredToken() {
 // in the roster, although the evicted agents run. No agent goes back to an earlier trust statement.
 func (c *storedCluster) evictWhileClientIsDown() {
 	t, first, stolen := c.t, c.servers[0], c.servers[len(c.servers)-1]
-	if c.absent == nil {
-		c.absent = c.clients[len(c.clients)-1]
-		harness.WantLog(t, c.absent, 0, "the cluster has recorded the key of this agent")
-		awaitTrust(t, c.Cluster, "all servers", func(s storedTrust) bool { return s.servers == len(c.servers) })
-		c.absent.Kill()
-	}
 	before := map[*harness.Agent]storedTrust{}
 	for _, a := range append(c.Running(), c.absent) {
 		trust, err := storedTrustOf(a)
