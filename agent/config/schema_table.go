@@ -827,7 +827,7 @@ status s
 	The status until the first result. If the check is from the API, it does not apply again after a restart.
 	Default: "critical"
 interval d
-	The pause between runs, at least 1s. Required, except for TTL and alias checks.
+	The pause between runs, at least 1s. It varies by up to 3 %, because checks run in batches. Required, except for TTL and alias checks.
 	Default: none
 timeout d
 	A longer run is critical, and its processes are killed.

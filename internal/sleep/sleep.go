@@ -27,17 +27,25 @@ func Tick(ctx context.Context, period time.Duration) bool { return For(ctx, Alig
 // stay as they are. A pause can be shorter than period, so it is no timeout.
 func Aligned(period time.Duration) time.Duration { return aligned(time.Since(epoch), period) }
 
+// Rounded returns d, changed by at most half a step, so that the pause ends a whole number of steps after the start of one of the
+// seconds of Aligned. step must divide a second.
+func Rounded(d, step time.Duration) time.Duration { return rounded(time.Since(epoch), d, step) }
+
 // epoch is where the seconds of this process begin. It is random, so that agents which start together do not act together.
 var epoch = time.Now().Add(-rand.N(time.Second))
 
 func aligned(sinceEpoch, period time.Duration) time.Duration {
-	if isSimulatedClock := sinceEpoch < 0; isSimulatedClock || period <= 0 {
-		return period
-	}
 	for step := time.Second; step >= time.Second/8; step /= 2 {
-		if period%step == 0 {
-			return (sinceEpoch + period).Round(step) - sinceEpoch
+		if period > 0 && period%step == 0 {
+			return rounded(sinceEpoch, period, step)
 		}
 	}
 	return period
+}
+
+func rounded(sinceEpoch, d, step time.Duration) time.Duration {
+	if isSimulatedClock := sinceEpoch < 0; isSimulatedClock {
+		return d
+	}
+	return (sinceEpoch + d).Round(step) - sinceEpoch
 }

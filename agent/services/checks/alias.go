@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"lictor/agent/services/script"
@@ -31,11 +32,11 @@ type alias struct {
 	opts              Options
 }
 
-func (c *alias) Run(ctx context.Context) {
+func (c *alias) Start(ctx context.Context, tasks *sync.WaitGroup) {
 	if c.node == "" || wire.SameName(c.node, c.opts.Node) {
-		c.runLocal(ctx)
+		tasks.Go(func() { c.runLocal(ctx) })
 	} else {
-		c.runRemote(ctx)
+		tasks.Go(func() { c.runRemote(ctx) })
 	}
 }
 

@@ -17,14 +17,16 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// Notifier receives the result of every run. UpdateCheck is called from the goroutine
+// Notifier receives the result of every run. UpdateCheck is called from a goroutine
 // of the check, or from that of a caller of Reporter.Report.
 type Notifier interface {
 	UpdateCheck(checkID, status, output string)
@@ -32,9 +34,9 @@ type Notifier interface {
 
 // Check is a health check that can run.
 type Check interface {
-	// Run tests the target until ctx ends. When it returns, nothing of the check is
-	// running any more, except for a program that cannot be killed.
-	Run(ctx context.Context)
+	// Start makes the check test its target until ctx ends. It does not block, and must be called only once. When ctx has ended and
+	// tasks is done, nothing of the check is running any more, except for a program that cannot be killed.
+	Start(ctx context.Context, tasks *sync.WaitGroup)
 }
 
 // Reporter is a check that gets its status from outside. Checks of kind ttl are
@@ -124,7 +126,7 @@ var periodicKinds = map[string]struct {
 }
 
 // New returns the check that d defines, or the reason why it cannot run. The check does
-// nothing until Run is called.
+// nothing until Start is called.
 func New(d *Definition, o Options) (Check, error) {
 	if d.Fault != "" {
 		return nil, errors.New(d.Fault)
@@ -135,7 +137,6 @@ func New(d *Definition, o Options) (Check, error) {
 	if o.Log == nil {
 		o.Log = hclog.NewNullLogger()
 	}
-	o.Log = o.Log.With("check", d.ID)
 	if o.MaxOutput <= 0 {
 		o.MaxOutput = DefaultMaxOutput
 	}
@@ -144,7 +145,7 @@ func New(d *Definition, o Options) (Check, error) {
 	}
 	switch kind := d.Kind(); {
 	case kind == KindTTL:
-		return newTTL(d, o), nil
+		return &ttl{def: d, opts: o}, nil
 	case kind == KindAlias:
 		return &alias{id: d.ID, node: d.AliasNode, service: d.AliasService, token: d.Token, opts: o}, nil
 	case kind == KindDocker:
@@ -166,15 +167,16 @@ type periodic struct {
 	run               runFunc
 	interval, timeout time.Duration
 	filter            *secretFilter // hides the secrets of the definition in outputs
+	next              alarm
 
-	// Only the goroutine of Run uses these.
+	// Only runOnce uses these. The alarm is set again after it has returned, so its calls never overlap.
 	passes, failures int         // consecutive results
 	running          chan result // receives the result of the run in progress; nil if there is none
 }
 
 func newPeriodic(d *Definition, o Options, timeout time.Duration, p runFunc) *periodic {
 	if d.Interval < minInterval {
-		o.Log.Warn("raising the interval of a check to the minimum", "interval", d.Interval, "minimum", minInterval)
+		o.Log.Warn("raising the interval of a check to the minimum", "check", d.ID, "interval", d.Interval, "minimum", minInterval)
 	}
 	c := &periodic{
 		def: d, opts: o, run: p, interval: max(d.Interval, minInterval),
@@ -192,21 +194,29 @@ func newPeriodic(d *Definition, o Options, timeout time.Duration, p runFunc) *pe
 	return c
 }
 
-// Run waits a random part of the interval before the first run, so that the checks of
+// Start waits a random part of the interval before the first run, so that the checks of
 // many agents do not all run at the same moment.
-func (c *periodic) Run(ctx context.Context) {
-	pause := rand.N(c.interval)
+func (c *periodic) Start(ctx context.Context, tasks *sync.WaitGroup) {
+	step := batchStep(c.interval)
+	pause := sleep.Rounded(rand.N(c.interval), step)
 	if c.opts.RunAtOnce {
 		pause = 0
 	}
-	for ; ; pause = c.interval {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(pause):
-			c.runOnce(ctx)
-		}
+	c.next.start(ctx, tasks, pause, func() {
+		c.runOnce(ctx)
+		c.next.set(sleep.Rounded(c.interval, step))
+	})
+}
+
+// batchStep returns the time between the moments at which checks with this interval begin to run. Waking an idle process costs
+// several times as much as a TCP check, so checks run in batches. An interval has at least 16 such moments: that keeps the load on
+// the targets even, and changes a pause by at most 3 %.
+func batchStep(interval time.Duration) time.Duration {
+	step := time.Second
+	for step > interval/16 {
+		step /= 2
 	}
+	return step
 }
 
 func (c *periodic) runOnce(ctx context.Context) {
@@ -218,7 +228,7 @@ func (c *periodic) runOnce(ctx context.Context) {
 	}
 	status, reachedThreshold := c.count(outcome.status)
 	if !reachedThreshold {
-		c.opts.Log.Debug("ignoring a result that has not repeated often enough", "status", outcome.status)
+		c.opts.Log.Debug("ignoring a result that has not repeated often enough", "check", c.def.ID, "status", outcome.status)
 		return
 	}
 	c.opts.Notify.UpdateCheck(c.def.ID, status, c.filter.Replace(outcome.output))

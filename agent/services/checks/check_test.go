@@ -52,6 +52,13 @@ func (h *recorder) count() int {
 	return len(h.all)
 }
 
+// run starts a check, and returns when it has stopped.
+func run(ctx context.Context, c checks.Check) {
+	var tasks sync.WaitGroup
+	c.Start(ctx, &tasks)
+	tasks.Wait()
+}
+
 // ask creates the check that text defines, and tests its target once.
 func ask(t testing.TB, text string, o checks.Options) result {
 	t.Helper()
@@ -347,7 +354,7 @@ func TestIntervalAndThresholds(t *testing.T) {
 			})
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan struct{})
-			go func() { check.Run(ctx); close(done) }()
+			go func() { run(ctx, check); close(done) }()
 			for i, want := range tc.want {
 				before := h.count()
 				time.Sleep(10 * time.Second)
@@ -373,7 +380,7 @@ func TestStoppedCheckReportsNothing(t *testing.T) {
 			func(ctx context.Context) (string, string) { <-ctx.Done(); return "critical", "" })
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
-		go func() { check.Run(ctx); close(done) }()
+		go func() { run(ctx, check); close(done) }()
 		time.Sleep(2 * time.Second)
 		cancel()
 		<-done
@@ -399,7 +406,7 @@ func TestRunThatCannotBeStopped(t *testing.T) {
 		})
 		ctx, stop := context.WithCancel(t.Context())
 		stopped := make(chan struct{})
-		go func() { defer close(stopped); check.Run(ctx) }()
+		go func() { defer close(stopped); run(ctx, check) }()
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if got := h.last(); got.status != wire.HealthCritical || !strings.Contains(got.output, "Timed out (5s)") || runs != 2 {
@@ -430,7 +437,7 @@ func TestIntervalIsRaised(t *testing.T) {
 		check := checks.NewFunc(&checks.Definition{ID: "x", Interval: time.Nanosecond}, checks.Options{Notify: h, Log: quiet()}, time.Second,
 			func(context.Context) (string, string) { return "passing", "" })
 		ctx, cancel := context.WithCancel(t.Context())
-		go check.Run(ctx)
+		go run(ctx, check)
 		time.Sleep(10 * time.Second)
 		cancel()
 		synctest.Wait()
@@ -449,7 +456,7 @@ func TestTTL(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go c.Run(ctx)
+		go run(ctx, c)
 		at := func(d time.Duration, n int, status string) {
 			t.Helper()
 			time.Sleep(d)
@@ -486,7 +493,7 @@ func TestAliasOfThisAgent(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go c.Run(ctx)
+		go run(ctx, c)
 		for _, tc := range []struct {
 			set    *wire.HealthCheck
 			status string
@@ -520,7 +527,7 @@ func TestAliasOfANodeIgnoresItsServices(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			go c.Run(t.Context())
+			go run(t.Context(), c)
 		}
 		ofService := wire.HealthCheck{CheckID: "reports", ServiceID: "reports", Status: "critical"}
 		r.set(new(ofService))
@@ -547,7 +554,7 @@ func TestAliasOfATargetWithoutChecks(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			go c.Run(t.Context())
+			go run(t.Context(), c)
 			for _, step := range []struct{ registered, want string }{{"", "critical"}, {"web", "passing"}, {"", "critical"}} {
 				s.mu.Lock()
 				s.service = step.registered // without a service, the servers have no such node
@@ -570,7 +577,7 @@ func TestAliasOfAnotherNode(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
-		go func() { c.Run(ctx); close(done) }()
+		go func() { run(ctx, c); close(done) }()
 		now := func(status, word string) {
 			t.Helper()
 			synctest.Wait()

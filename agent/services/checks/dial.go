@@ -14,6 +14,9 @@ import (
 	"lictor/tlsutil"
 )
 
+// dialer leaves out TCP keep-alive, which takes four system calls to set up. The timeout of the check ends the wait for a dead target.
+var dialer = net.Dialer{KeepAlive: -1}
+
 func (c *periodic) tlsConfig() *tls.Config {
 	if c.opts.TLS == nil {
 		return tlsutil.CheckConfig(nil, c.def.TLSServerName, c.def.TLSSkipVerify)
@@ -24,7 +27,7 @@ func (c *periodic) tlsConfig() *tls.Config {
 // dial connects to a target. The deadline of ctx also applies to the connection. With TLS, it offers protocols
 // in ALPN.
 func (c *periodic) dial(ctx context.Context, network, addr string, useTLS bool, protocols ...string) (net.Conn, error) {
-	conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
+	conn, err := dialer.DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +75,7 @@ func (c *periodic) runTCP(ctx context.Context) (status, output string) {
 // counts as passing, because most services do not answer a message that they do not understand.
 func (c *periodic) runUDP(ctx context.Context) (status, output string) {
 	action := "UDP connect " + c.def.UDP
-	conn, err := (&net.Dialer{}).DialContext(ctx, "udp", c.def.UDP)
+	conn, err := dialer.DialContext(ctx, "udp", c.def.UDP)
 	if err != nil {
 		return c.failure(ctx, action, err)
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Once tests the target now, as Run does at each interval.
+// Once tests the target now, as a started check does at each interval.
 func Once(ctx context.Context, c Check) { c.(*periodic).runOnce(ctx) }
 
 // NewFunc returns a check that calls a function for each run.

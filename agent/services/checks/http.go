@@ -46,6 +46,7 @@ func (c *periodic) runHTTP(ctx context.Context) (status, output string) {
 	}
 	tr := &http.Transport{
 		Proxy:                  http.ProxyFromEnvironment,
+		DialContext:            dialer.DialContext,
 		DisableKeepAlives:      true, // the check includes opening a connection
 		TLSClientConfig:        c.tlsConfig(),
 		ForceAttemptHTTP2:      fitsHTTP2(req.Header),
@@ -76,7 +77,7 @@ func (c *periodic) runHTTP(ctx context.Context) (status, output string) {
 	statusLine := c.filter.shorten(resp.Status)
 	text := fmt.Sprintf("%s: %s Output: ", action, statusLine)
 	out := script.NewOutput(c.opts.MaxOutput)
-	size, err := io.Copy(out, io.LimitReader(resp.Body, maxBody))
+	size, err := out.ReadFrom(io.LimitReader(resp.Body, maxBody))
 	// A timeout while the body is read makes the check critical, unless the page is large. After any other error in the body,
 	// the status code decides.
 	hangs := err != nil && ctx.Err() != nil && size < largePage

@@ -42,6 +42,9 @@ func (d *Definition) newSecretFilter() *secretFilter {
 		}
 	}
 	found.addFromWords(strings.Join(d.Args, " "))
+	if len(found) == 0 {
+		return noSecrets
+	}
 	// The replacer uses the first secret that matches, and one secret can be a prefix of another. So the longest comes
 	// first.
 	slices.SortStableFunc(found, func(a, b replacement) int { return cmp.Compare(len(b.secret), len(a.secret)) })
@@ -57,6 +60,9 @@ type secretFilter struct {
 	secrets  secrets
 	replacer *strings.Replacer
 }
+
+// noSecrets is the filter of most checks, which share it.
+var noSecrets = &secretFilter{replacer: strings.NewReplacer()}
 
 // minRest is the length of the shortest suffix of a secret that is hidden at the start of a truncated output.
 const minRest = 3

@@ -8,24 +8,19 @@ import (
 	"time"
 
 	"lictor/agent/services/script"
-	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
 // ttl is a check that gets its status from reports. It becomes critical if none arrives
 // within its TTL.
 type ttl struct {
-	def      *Definition
-	opts     Options
-	extended chan struct{}             // capacity 1; tells Run that expires has changed
-	expires  atomic.Pointer[time.Time] // nil until the TTL first starts
+	def     *Definition
+	opts    Options
+	expires atomic.Pointer[time.Time] // nil until the TTL first starts
+	due     alarm                     // rings when the TTL expires
 
 	mu         sync.Mutex // guards the field below, and keeps notifications in order
 	lastOutput string
-}
-
-func newTTL(d *Definition, o Options) *ttl {
-	return &ttl{def: d, opts: o, extended: make(chan struct{}, 1)}
 }
 
 // Report implements Reporter.
@@ -41,39 +36,28 @@ func (c *ttl) Report(status, output string) {
 // RestartTTL implements Reporter. It does not lock c.mu, because its caller may hold a lock that the Notifier needs.
 func (c *ttl) RestartTTL() {
 	c.expires.Store(new(time.Now().Add(c.def.TTL)))
-	sleep.Wake(c.extended)
+	c.due.set(c.def.TTL)
 }
 
-// Run makes the check critical when its TTL expires.
-func (c *ttl) Run(ctx context.Context) {
+// Start makes the check critical whenever its TTL expires.
+func (c *ttl) Start(ctx context.Context, tasks *sync.WaitGroup) {
 	// The first TTL begins here, because no program can report to an agent that is still starting.
 	c.expires.CompareAndSwap(nil, new(time.Now().Add(c.def.TTL)))
-	for {
-		var due <-chan time.Time // an expired check waits only for a new TTL
-		if remaining := c.expireIfDue(); remaining > 0 {
-			due = time.After(remaining)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-c.extended:
-		case <-due:
-		}
-	}
+	c.due.start(ctx, tasks, time.Until(*c.expires.Load()), c.expireIfDue)
 }
 
-// expireIfDue makes the check critical if its TTL has expired. Otherwise it returns how much time is left.
-func (c *ttl) expireIfDue() time.Duration {
+// expireIfDue makes the check critical, unless the TTL was restarted after the alarm was set.
+func (c *ttl) expireIfDue() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if remaining := time.Until(*c.expires.Load()); remaining > 0 {
-		return remaining
+		c.due.set(remaining)
+		return
 	}
-	c.opts.Log.Warn("Check missed TTL, is now critical") // Consul's words, which alerts match
+	c.opts.Log.Warn("Check missed TTL, is now critical", "check", c.def.ID) // Consul's words, which alerts match
 	output := fmt.Sprintf("TTL expired: no report for %s", c.def.TTL)
 	if c.lastOutput != "" {
 		output += " (last output before: " + c.lastOutput + ")"
 	}
 	c.opts.Notify.UpdateCheck(c.def.ID, wire.HealthCritical, script.Clip(output, c.opts.MaxOutput))
-	return 0
 }

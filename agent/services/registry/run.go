@@ -137,7 +137,7 @@ func (e *check) startLocked() {
 	}
 	ctx, cancel := context.WithCancel(reg.checksCtx)
 	e.cancel = cancel
-	reg.tasks.Go(func() { e.runner.Run(ctx) })
+	e.runner.Start(ctx, &reg.tasks)
 }
 
 // stopLocked stops the check. It does not wait until the check has ended.

@@ -59,9 +59,10 @@ func newOutputPipe(limit int) (*outputPipe, error) {
 func (p *outputPipe) read() {
 	defer close(p.done)
 	defer p.r.Close()
-	buf := make([]byte, 32<<10)
+	buf := readBuffers.Get().(*[32 << 10]byte)
+	defer readBuffers.Put(buf)
 	for discards := 0; ; {
-		n, err := p.r.Read(buf)
+		n, err := p.r.Read(buf[:])
 		switch {
 		case err != nil:
 			return

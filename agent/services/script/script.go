@@ -16,6 +16,7 @@ import (
 	"os/exec"
 	"regexp"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -133,6 +134,16 @@ func (o *Output) Write(p []byte) (int, error) {
 	return n, nil
 }
 
+// readBuffers has the buffers for reading outputs. A new one for each run of a check would be most of the run's garbage.
+var readBuffers = sync.Pool{New: func() any { return new([32 << 10]byte) }}
+
+// ReadFrom writes all of r to o.
+func (o *Output) ReadFrom(r io.Reader) (int64, error) {
+	buf := readBuffers.Get().(*[32 << 10]byte)
+	defer readBuffers.Put(buf)
+	return io.CopyBuffer(struct{ io.Writer }{o}, r, buf[:]) // the struct hides this method from CopyBuffer
+}
+
 // afterCut separates the truncation notice from the part of the output that was kept.
 const afterCut = "\n...\n"
 
@@ -167,6 +178,9 @@ func (o *Output) String() string {
 
 // Clip shortens text in the same way as an Output with this limit.
 func Clip(text string, limit int) string {
+	if len(text) <= limit {
+		return strings.ToValidUTF8(text, "?")
+	}
 	o := NewOutput(limit)
 	_, _ = io.WriteString(o, text)
 	return o.String()
