@@ -87,6 +87,7 @@ func newState(cfg Config, current *state) (*state, error) {
 	st.addExtraCAs(nil, nil)
 	st.incomingHTTPS = st.https.incoming()
 	if st.incomingHTTPS != nil {
+		issueTickets(st.incomingHTTPS)
 		st.incomingHTTP1 = st.incomingHTTPS.Clone()
 		st.incomingHTTP1.NextProtos = []string{"http/1.1"}
 		st.incomingHTTPS.NextProtos = []string{"h2", "http/1.1"}
@@ -96,9 +97,7 @@ func newState(cfg Config, current *state) (*state, error) {
 
 // incoming returns the tls.Config for incoming connections, or nil without a certificate.
 //
-// Session tickets are off. A resumed session would not be verified again, even if the CA
-// has changed (CVE-2025-68121). Connections between agents live long, so resumption would
-// save little.
+// Session tickets are off, because connections between agents live long. The HTTPS API turns them on: see resume.go.
 func (m *material) incoming() *tls.Config {
 	if m.cert == nil {
 		return nil

@@ -1,7 +1,7 @@
 // Package tlsutil makes every tls.Config of the agent, and reads and issues certificates. No other package does.
 //
 // A peer is always verified with the CAs that are configured now, even on a connection that was opened before the CAs
-// changed. For that reason, TLS sessions are never resumed. A peer's rights depend only on its Role, which comes from
+// changed, or in a resumed session (see resume.go). A peer's rights depend only on its Role, which comes from
 // the DNS names in its verified certificate (or, for clients that Consul's CA has signed, from the SPIFFE ID). If the
 // settings ask for verification and a necessary file is missing, the package returns an error; it never falls back to
 // less security.
