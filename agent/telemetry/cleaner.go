@@ -13,8 +13,8 @@ import (
 // and services are untrusted input. They must not break a sink, or create an unbounded number of metrics.
 type cleaner struct {
 	sinks metrics.FanoutSink
-	prom  metrics.MetricSink // nil while Prometheus is off
-	host  string             // the name of this machine, if it is part of the names of gauges
+	prom  *Prometheus // nil while Prometheus is off
+	host  string      // the name of this machine, if it is part of the names of gauges
 }
 
 // hasUntrustedName reports whether key is one of Serf's per-name counters for events or queries, whose names are
@@ -54,9 +54,9 @@ func (c *cleaner) SetGaugeWithLabels(key []string, v float32, labels []metrics.L
 	if c.prom == nil {
 		return
 	}
-	c.prom.SetGaugeWithLabels(key, v, labels)
+	c.prom.record(gauge, key, v, labels)
 	if short := withoutHost(key, c.host); len(short) < len(key) {
-		c.prom.SetGaugeWithLabels(short, v, labels)
+		c.prom.record(gauge, short, v, labels)
 	}
 }
 
@@ -74,7 +74,7 @@ func (c *cleaner) IncrCounterWithLabels(key []string, v float32, labels []metric
 	labels = validLabels(labels)
 	c.sinks.IncrCounterWithLabels(key, v, labels)
 	if c.prom != nil {
-		c.prom.IncrCounterWithLabels(key, v, labels)
+		c.prom.record(counter, key, v, labels)
 	}
 }
 
@@ -86,6 +86,6 @@ func (c *cleaner) AddSampleWithLabels(key []string, v float32, labels []metrics.
 	labels = validLabels(labels)
 	c.sinks.AddSampleWithLabels(key, v, labels)
 	if c.prom != nil {
-		c.prom.AddSampleWithLabels(key, v, labels)
+		c.prom.record(sample, key, v, labels)
 	}
 }

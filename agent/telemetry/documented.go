@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/hashicorp/go-metrics"
-	metricsprom "github.com/hashicorp/go-metrics/prometheus"
 )
 
 // kind is the kind of a metric.
@@ -198,8 +197,8 @@ var documented = []metric{
 	{gauge, servers, "grpc.server.streams", "", "Open streams to agents."},
 }
 
-// define adds the documented metrics of an agent to the options.
-func define(o *metricsprom.PrometheusOpts, prefix string, agent Agent) {
+// defineDocumented adds the documented metrics of an agent.
+func (p *Prometheus) defineDocumented(prefix string, agent Agent) {
 	for _, m := range documented {
 		if m.reporters != every && !agent.Server {
 			continue
@@ -216,16 +215,7 @@ func define(o *metricsprom.PrometheusOpts, prefix string, agent Agent) {
 		if prefix != "" {
 			name = append([]string{prefix}, name...)
 		}
-		switch m.kind {
-		case counter:
-			o.CounterDefinitions = append(o.CounterDefinitions,
-				metricsprom.CounterDefinition{Name: name, ConstLabels: labels, Help: m.help})
-		case gauge:
-			o.GaugeDefinitions = append(o.GaugeDefinitions, metricsprom.GaugeDefinition{Name: name, ConstLabels: labels, Help: m.help})
-		case sample:
-			o.SummaryDefinitions = append(o.SummaryDefinitions,
-				metricsprom.SummaryDefinition{Name: name, ConstLabels: labels, Help: m.help})
-		}
+		p.define(m.kind, name, labels, m.help)
 	}
 }
 

@@ -11,9 +11,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
-	metricsprom "github.com/hashicorp/go-metrics/prometheus"
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"lictor/agent/config"
 	"lictor/version"
@@ -25,11 +22,11 @@ const GaugeInterval = interval / 2
 
 // Sinks holds the destinations of this agent's metrics.
 type Sinks struct {
-	Memory    *Memory
-	Dogstatsd *Dogstatsd // nil without dogstatsd_addr
+	Memory     *Memory
+	Dogstatsd  *Dogstatsd  // nil without dogstatsd_addr
+	Prometheus *Prometheus // nil while prometheus_retention_time is 0
 
 	global *metrics.Metrics
-	prom   *prometheus.Registry // nil while prometheus_retention_time is 0
 }
 
 // Agent identifies the agent that the metrics belong to.
@@ -73,15 +70,9 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 		out.sinks = append(out.sinks, hostless{t.Dogstatsd, out.host})
 	}
 	if cfg.PrometheusRetention > 0 {
-		t.prom = prometheus.NewRegistry()
-		t.prom.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-		opts := metricsprom.PrometheusOpts{Expiration: cfg.PrometheusRetention, Registerer: t.prom}
-		define(&opts, cfg.Prefix, agent)
-		s, err := metricsprom.NewPrometheusSinkFrom(opts)
-		if err != nil {
-			return nil, fmt.Errorf("telemetry.prometheus_retention_time: %w", err)
-		}
-		out.prom = s
+		t.Prometheus = newPrometheus(cfg.PrometheusRetention)
+		t.Prometheus.defineDocumented(cfg.Prefix, agent)
+		out.prom = t.Prometheus
 	}
 	mc.EnableRuntimeMetrics = false // see Measure
 	mc.FilterDefault = cfg.FilterDefault
@@ -110,14 +101,6 @@ func (t *Sinks) Measure() {
 	}
 	t.global.SetGaugeWithLabels([]string{"version"}, 1, versionLabels)
 	t.global.EmitRuntimeStats()
-}
-
-// Gatherer returns the source of the metrics for Prometheus, or nil if Prometheus is off.
-func (t *Sinks) Gatherer() prometheus.Gatherer {
-	if t.prom == nil {
-		return nil // returning t.prom would give an interface that is not nil
-	}
-	return t.prom
 }
 
 // filterMu guards the prefix filter, which all agents of the process share.

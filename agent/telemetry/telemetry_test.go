@@ -98,15 +98,11 @@ func TestEncryptionGauges(t *testing.T) {
 
 func gather(t *testing.T, s *Sinks) map[string]*dto.MetricFamily {
 	t.Helper()
-	families, err := s.Gatherer().Gather()
+	text, err := s.Prometheus.Scrape()
 	if err != nil {
 		t.Fatal(err)
 	}
-	byName := map[string]*dto.MetricFamily{}
-	for _, f := range families {
-		byName[f.GetName()] = f
-	}
-	return byName
+	return parseScrape(t, text)
 }
 
 // Names that outsiders choose do not break Prometheus, and do not make a metric each.
@@ -205,7 +201,7 @@ func TestNamesOfGauges(t *testing.T) {
 		if got := probes(maps.Keys(s.Memory.recent(gaugeSeries))); got != tt.json {
 			t.Errorf("%s: JSON has %q, want %q", name, got, tt.json)
 		}
-		if s.Gatherer() == nil {
+		if s.Prometheus == nil {
 			continue
 		}
 		if got := probes(maps.Keys(gather(t, s))); got != tt.prometheus {

@@ -9,10 +9,8 @@ import (
 	"strings"
 
 	"github.com/hashicorp/consul/api"
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/coordinate"
 	"github.com/hashicorp/serf/serf"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/telemetry/logs"
@@ -116,9 +114,11 @@ func (a *API) Metrics(w http.ResponseWriter, r *handler.Request) error {
 		if a.Prometheus == nil {
 			return handler.Errorf(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
 		}
-		errorLog := a.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
-		options := promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, ErrorLog: errorLog}
-		promhttp.HandlerFor(a.Prometheus, options).ServeHTTP(w, r.Request)
+		text, err := a.Prometheus.Scrape()
+		if err != nil {
+			a.Log.Warn("cannot gather some metrics of the process", "error", err)
+		}
+		r.WriteDocument(w, "text/plain; version=0.0.4; charset=utf-8", text)
 		return nil
 	}
 	return r.WriteJSON(w, a.Summaries.Summary())

@@ -11,11 +11,11 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/serf/coordinate"
 	"github.com/hashicorp/serf/serf"
-	"github.com/prometheus/client_golang/prometheus"
 
 	"lictor/agent/acl/tokens"
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/services/registry"
+	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -29,7 +29,7 @@ type API struct {
 	Log        hclog.Logger
 	Encoders   reads.Encoders
 	Summaries  Metrics
-	Prometheus prometheus.Gatherer // nil: off
+	Prometheus *telemetry.Prometheus // nil: off
 
 	members memberCache
 }
