@@ -26,6 +26,9 @@ type Caller struct {
 	// Until is when the rights must be looked up again. It is set if the rights can change without a notification: if the
 	// token expires, or if the rights are a cached answer of other servers. Otherwise it is zero.
 	Until time.Time
+	// Follow is set if a server has read the rights from its own state. It returns a channel that is closed when an edit of the token's
+	// roles or policies changes the rights in a scope. The caller calls stop when it no longer waits.
+	Follow func(Scope) (changed <-chan struct{}, stop func())
 	// Policies and Roles name the policies and roles of the token. They are set only if another agent has resolved the token.
 	Policies, Roles []wire.ACLLink
 	// OwnNode is set for the request of a member of the roster about its own node. Whatever the token permits, the caller may then write

@@ -12,6 +12,7 @@ type Grant struct {
 	Token    *wire.ACLToken
 	Roles    []*wire.ACLRole   // roles of the token; roles that do not exist are left out
 	Policies []*wire.ACLPolicy // policies of the token and of its roles; may have duplicates
+	Missing  []string          // IDs of the roles and policies that do not exist; only servers set it
 	// Shared has the rules that were compiled for other tokens. It may be nil.
 	Shared *Shared
 }

@@ -50,6 +50,8 @@ type Rules struct {
 	// fallback applies if no rule matches: Write if the default policy is "allow", else Deny.
 	fallback Level
 	digest   uint64 // a hash of the rules that can be compared between agents: see Caller.Stamp
+	// readAllDigests caches the hash of which objects of a resource may be read. It is 0 until a stamp has needed it.
+	readAllDigests [endOfResources]atomic.Uint64
 }
 
 // ruleSet has the rules for one resource. Their names are case-folded (see Resource.fold), and each list is sorted by name. A

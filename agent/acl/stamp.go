@@ -15,17 +15,18 @@ import (
 
 // Stamp identifies the caller's rights: the rules, OwnNode, the default policy and acl.mode. It is the same on all agents that
 // agree on these, and is never 0. It takes the same time for any number of rules.
-func (c *Caller) Stamp() uint64 {
+func (c *Caller) Stamp() uint64 { return c.StampIn(nil) }
+
+// StampIn is like Stamp, but changes with the rules only if they decide differently in a scope. The servers stamp each answer with
+// the scope of its request, so only the stamps of equal requests can be compared.
+func (c *Caller) StampIn(scope Scope) uint64 {
 	// The two lowest bits are flags, and the other bits are from the digest of the rules.
 	const (
 		neverZero    = 1 << 0
 		reportMode   = 1 << 1
 		unknownToken = 1 << 63 // flips a bit of the digest
 	)
-	stamp := uint64(neverZero)
-	if c.rules != nil {
-		stamp |= c.rules.digest << 2
-	}
+	stamp := neverZero | c.rules.digestIn(scope)<<2
 	if c.OwnNode != "" {
 		stamp ^= digest([]byte(c.OwnNode)) << 2
 	}
@@ -54,19 +55,19 @@ func AwaitChange(ctx context.Context, stamp uint64, lookup func(context.Context)
 			return false
 		case <-tick.C:
 		}
-		if c, err := lookup(ctx); Changed(stamp, c, err) {
+		if c, err := lookup(ctx); Changed(stamp, nil, c, err) {
 			return true
 		}
 	}
 }
 
-// Changed reports whether the result of a lookup shows that a token's rights differ from stamp. A refusal of the token counts as a
-// change, and any other error does not.
-func Changed(stamp uint64, current *Caller, err error) bool {
+// Changed reports whether the result of a lookup shows that a token's rights in a scope differ from stamp. A refusal of the token
+// counts as a change, and any other error does not.
+func Changed(stamp uint64, scope Scope, current *Caller, err error) bool {
 	if err != nil {
 		return wire.RefusedByACLs(err)
 	}
-	return current.Stamp() != stamp
+	return current.StampIn(scope) != stamp
 }
 
 // digestOfRules returns a hash of what the rules permit. The names of their policies are not hashed.

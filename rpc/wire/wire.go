@@ -60,7 +60,7 @@ type QueryMeta struct {
 	// SeesNothing is true if the caller's token may read none of the requested data, whether or not that data exists. Only
 	// agents of Lictor know this field.
 	SeesNothing bool `json:"-" codec:",omitempty"`
-	// Rights is a hash of the caller's rights with which the answer was made (see acl.Caller.Stamp). An answer with another hash may
+	// Rights is a hash of the caller's rights with which the answer was made (see acl.Caller.StampIn). An answer with another hash may
 	// differ, even if it has the same index. It is 0 if it is not known: only agents of Lictor know this field.
 	Rights uint64 `json:"-" codec:",omitempty"`
 	// RightsChanged is true if a blocking query has ended because the caller's rights have changed. Only agents of Lictor know this field.

@@ -79,6 +79,7 @@ type ACLSystem struct {
 	logLimit  loglimit.Limiter // limits log lines that callers can cause
 	calls     *call.Methods
 	callers   callerCache
+	waiters   waiters
 	shared    acl.Shared   // lets tokens share their rules in memory
 	cacheHits atomic.Int64 // since the last call of Measure
 	// writeLock holds a value while a request changes tokens, policies or roles (see serialized).

@@ -50,8 +50,8 @@ func (e *ACLSystem) Known(secret string) *acl.Caller {
 	return nil
 }
 
-// Caller is like Authorize. It adds channels to ws that are closed when the answer may have
-// changed. For changes that no channel announces, see call.Watch.
+// Caller is like Authorize. It adds channels to ws that are closed when the token may have
+// changed. For all other changes of its rights, see call.Watch.
 func (e *ACLSystem) Caller(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if !e.Enabled() {
 		return acl.Unrestricted(), nil
@@ -111,7 +111,7 @@ func (e *ACLSystem) resolve(s *state.Store, secret string) (*resolvedCaller, err
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	ws := state.NewWatchSet()
 	_, token := s.ACLTokenBySecret(ws, secret)
-	if isServersToken(s, ws, secret) && token == nil {
+	if token == nil && isServersToken(s, ws, secret) {
 		// During a takeover, Consul's servers call with a secret that belongs to no stored token. It has all rights.
 		token = &wire.ACLToken{
 			AccessorID: state.ManagementToken, SecretID: secret, Local: true, Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}},
@@ -131,11 +131,14 @@ func (e *ACLSystem) resolve(s *state.Store, secret string) (*resolvedCaller, err
 	case token == nil || token.Expired(time.Now()):
 		return nil, wire.ErrACLNotFound
 	}
-	c, err := e.callerOf(e.grantOf(s, ws, token, ""))
+	links := state.NewWatchSet()
+	grant := e.grantOf(s, links, token, "")
+	c, err := e.callerOf(grant)
 	if err != nil {
 		return nil, err
 	}
-	entry := &resolvedCaller{caller: c, store: s.ID(), watches: ws, changed: ws.Channels()}
+	entry := &resolvedCaller{caller: c, grant: grant, store: s.ID(), watches: ws, changed: append(ws.Channels(), links.Channels()...)}
+	c.Follow = func(scope acl.Scope) (<-chan struct{}, func()) { return e.follow(entry, scope) }
 	if token.ExpirationTime != nil {
 		entry.expires, c.Until = *token.ExpirationTime, *token.ExpirationTime
 	}
@@ -167,13 +170,17 @@ func (e *ACLSystem) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLTo
 	grant := &acl.Grant{Token: token, Shared: &e.shared}
 	policies := token.Policies
 	for _, link := range token.Roles {
-		if _, role := s.ACLRole(ws, link.ID); role != nil && role.ID != excludedID {
+		if _, role := s.ACLRole(ws, link.ID); role == nil {
+			grant.Missing = append(grant.Missing, link.ID)
+		} else if role.ID != excludedID {
 			grant.Roles = append(grant.Roles, role)
 			policies = append(policies[:len(policies):len(policies)], role.Policies...)
 		}
 	}
 	for _, link := range policies {
-		if _, policy := s.ACLPolicy(ws, link.ID); policy != nil && policy.ID != excludedID {
+		if _, policy := s.ACLPolicy(ws, link.ID); policy == nil {
+			grant.Missing = append(grant.Missing, link.ID)
+		} else if policy.ID != excludedID {
 			grant.Policies = append(grant.Policies, policy)
 		}
 	}
@@ -301,9 +308,10 @@ func (e *ACLSystem) awaitToken(ctx context.Context, secret string) bool {
 // resolvedCaller is an entry of the token cache: a caller, and the state that its rights depend on.
 type resolvedCaller struct {
 	caller  *acl.Caller
+	grant   *acl.Grant        // what caller was made from; nil if it came from the leader
 	store   uint64            // the ID of the store that the entry was read from, or noStore
-	watches state.WatchSet    // the token, and its roles and policies
-	changed []<-chan struct{} // one is closed when something in watches may have changed
+	watches state.WatchSet    // the token
+	changed []<-chan struct{} // one is closed when the token, or one of its roles and policies, may have changed
 	expires time.Time         // when the token must be resolved again; zero means never
 	used    atomic.Bool       // the token was used since the last call of callerCache.takeUsed
 }

@@ -83,7 +83,7 @@ type Config struct {
 	// AdmitPeer returns an error if a peer may call no method, although its connection is open. It may be nil.
 	AdmitPeer func(context.Context, rpcserver.Peer) error
 
-	// Caller returns the rights of a token. It adds channels to ws that are closed when those rights may have changed. Caller
+	// Caller returns the rights of a token. It adds channels to ws that are closed when the token may have changed. Caller
 	// is nil if there is no access control.
 	Caller func(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error)
 	// OwnsNode reports whether a key is that of the member that owns a node. If not, advice may say what to do.

@@ -19,8 +19,8 @@ import (
 
 // This file builds the methods that read, and answers reads from the state of this server. route.go decides which server answers.
 //
-// A blocking query also ends when the rights of its caller change. To notice that, it compares stamps: a stamp (acl.Caller.Stamp)
-// is a number that changes when the rights do.
+// A blocking query also ends when the rights of its caller change. To notice that, it compares stamps: a stamp (Asker.Stamp)
+// is a number that changes with the rights on which the answer depends.
 
 // ReadRequest is a pointer to a request that has wire.QueryOptions.
 type ReadRequest[Req any] interface {
@@ -280,7 +280,7 @@ func (ms *Methods) withForwardTimeout(ctx context.Context, o *wire.QueryOptions)
 	return context.WithTimeout(ctx, Longest(wait)+ms.cfg.Router.HoldTimeout())
 }
 
-// resolveFunc resolves the caller of a read. It adds to ws the channels that announce a change of the caller's rights.
+// resolveFunc resolves the caller of a read. It adds to ws the channels that announce a change of the caller's token.
 type resolveFunc = func(ctx context.Context, s *state.Store, ws state.WatchSet) (*Asker, error)
 
 // runFunc runs a query for a caller, and returns its index.
@@ -366,7 +366,7 @@ func (ms *Methods) blockingQuery(
 		}
 		callerIsAhead := o.MinQueryIndex > meta.Index // it may have seen the object on a server that is more up to date
 		knownMissing = err == ErrNothing && !callerIsAhead
-		timedOut := !Watch(waitCtx, ws, a.Caller, recheckRights)
+		timedOut := !Watch(waitCtx, ws, a, recheckRights)
 		if o.Linger > 0 {
 			lingered = linger(waitCtx, moved, o.Linger)
 		}

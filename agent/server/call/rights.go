@@ -27,7 +27,12 @@ type Asker struct {
 	State *state.Store
 	// ListKeys is acl.enable_key_list_policy: lists of KV keys need a right of their own.
 	ListKeys bool
+	// Scope has the permissions on which the answer can depend: see Right.Within.
+	Scope acl.Scope
 }
+
+// Stamp identifies the caller's rights, as far as the answer can depend on them.
+func (a *Asker) Stamp() uint64 { return a.StampIn(a.Scope) }
 
 // Right says what a method requires of the caller's token. It is applied by the server that answers a call, not by a server
 // that only forwards the call.
@@ -37,6 +42,7 @@ type Right struct {
 	hide            func(a *Asker, reply any) bool     // removes objects from the reply; see Shows
 	mayReadSome     func(a *Asker, req any) bool       // see OnlyIf
 	filter          func(reply any, expr string) error // see Filters
+	scope           func(a *Asker, req any) acl.Scope  // see Within
 }
 
 var (
@@ -132,6 +138,13 @@ func OnlyIf[Req any](mayReadSome func(a *Asker, req *Req) bool, r Right) Right {
 	return r
 }
 
+// Within returns r for a read whose answer depends only on the permissions that the function scope returns. An edit of other permissions
+// neither wakes its blocking queries, nor changes the stamp of its answers. Without Within, every edit of the caller's rules does both.
+func (r Right) Within[Req any](scope func(a *Asker, req *Req) acl.Scope) Right {
+	r.scope = func(a *Asker, req any) acl.Scope { return scope(a, req.(*Req)) }
+	return r
+}
+
 // And combines rights of different kinds: one of Needs or To, one of Shows, one of Filters. It panics if other
 // is from Needs, To or OnlyIf.
 func (r Right) And(other Right) Right {
@@ -211,7 +224,7 @@ func (ms *Methods) Asker(ctx context.Context, req wire.WithToken) (*Asker, error
 	return ms.asker(ctx, InHandler, ms.cfg.State(), nil, req)
 }
 
-// asker resolves the caller of a method with the right r. It adds channels to ws that are closed when the caller's rights may
+// asker resolves the caller of a method with the right r. It adds channels to ws that are closed when the caller's token may
 // have changed.
 func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.WatchSet, req any) (*Asker, error) {
 	aclsAreOff := ms.cfg.Caller == nil
@@ -231,7 +244,11 @@ func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.
 		// Report mode records who has sent the request. c may be changed, because in this mode every request gets its own copy.
 		c.From = cmp.Or(*withToken.Caller(), "agent "+c.DecidedBy) // DecidedBy is the name of this agent
 	}
-	return &Asker{ms.withOwnNode(c, s, ws, req), s, ms.cfg.ListKeys}, nil
+	a := &Asker{Caller: ms.withOwnNode(c, s, ws, req), State: s, ListKeys: ms.cfg.ListKeys}
+	if r.scope != nil {
+		a.Scope = r.scope(a, req)
+	}
+	return a, nil
 }
 
 // withTimer returns a function that calls run and measures its duration, if the method has a metric.

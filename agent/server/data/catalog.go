@@ -29,17 +29,17 @@ func (e *API) catalogMethods() []call.Method {
 		call.Routed(e.calls, wire.MethodCatalogSetCheckResult, call.InHandler, checkResultRequest, e.setCheckResult),
 		call.Unary(e.calls, wire.MethodCatalogListDatacenters, call.Free, e.listDatacenters),
 		call.Read(e.calls, wire.MethodCatalogListNodes,
-			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodes), nil, e.listNodes),
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodes).Within(nodesScope), nil, e.listNodes),
 		// The handler checks the rights, because a filter in the request applies to instances, which the reply does not have.
-		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.InHandler, nil, e.listServices),
+		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.InHandler.Within(catalogScope), nil, e.listServices),
 		call.Read(e.calls, wire.MethodCatalogServiceList,
-			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), call.Shows(hideServiceList)), nil, e.serviceList),
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), call.Shows(hideServiceList)).Within(catalogScope), nil, e.serviceList),
 		call.Read(e.calls, wire.MethodCatalogServiceNodes,
-			call.OnlyIf(seesInstancesOf, readableServiceNodes), requireServiceNameOrAddress, e.serviceNodes),
+			call.OnlyIf(seesInstancesOf, readableServiceNodes).Within(instancesScope), requireServiceNameOrAddress, e.serviceNodes),
 		call.Read(e.calls, wire.MethodCatalogAddressOwners, call.Shows(hideOwners), nil, e.addressOwners),
 		// The handler checks the rights, because a caller who may not see the node may still see the nodes that are its subdomains.
-		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.InHandler, requireNodeName, e.nodeServices),
-		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.InHandler, requireNodeName, e.nodeServiceList),
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServices, call.InHandler.Within(nodeServicesScope), requireNodeName, e.nodeServices),
+		call.ReadAs(e.calls, wire.MethodCatalogNodeServiceList, call.InHandler.Within(nodeServicesScope), requireNodeName, e.nodeServiceList),
 	}
 }
 

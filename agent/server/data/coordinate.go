@@ -24,9 +24,9 @@ func (e *API) coordinateMethods() []call.Method {
 		call.Routed(e.calls, wire.MethodCoordinateUpdate, call.Needs(mayUpdateCoordinate), checkCoordinate, e.updateCoordinate),
 		call.Unary(e.calls, wire.MethodCoordinateListDatacenters, call.Free, e.listDatacenterCoordinates),
 		call.Read(e.calls, wire.MethodCoordinateListNodes,
-			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableCoordinates.IgnoringBadFilters()), nil, e.coordinates),
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableCoordinates.IgnoringBadFilters()).Within(nodesScope), nil, e.coordinates),
 		call.Read(e.calls, wire.MethodCoordinateNode,
-			call.Needs(mayReadNode).And(call.Filters(filterCoordinates).IgnoringBadFilters()), requireNodeName, e.nodeCoordinates),
+			call.Needs(mayReadNode).And(call.Filters(filterCoordinates).IgnoringBadFilters()).Within(nodeScope), requireNodeName, e.nodeCoordinates),
 	}
 }
 

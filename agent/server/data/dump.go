@@ -11,11 +11,12 @@ import (
 func (e *API) dumpMethods() []call.Method {
 	return []call.Method{
 		call.Read(e.calls, wire.MethodInternalNodeInfo,
-			call.OnlyIf(seesAskedNode, readableNodeInfos.IgnoringBadFilters()), requireNodeName, e.nodeInfo),
+			call.OnlyIf(seesAskedNode, readableNodeInfos.IgnoringBadFilters()).Within(nodeChecksScope), requireNodeName, e.nodeInfo),
 		call.Read(e.calls, wire.MethodInternalNodeDump,
-			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodeInfos), nil, e.nodeDump),
+			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodeInfos).Within(catalogScope), nil, e.nodeDump),
 		call.Read(e.calls, wire.MethodInternalServiceDump,
-			call.OnlyIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), readableInstances), nil, e.serviceDump),
+			call.OnlyIf(seesSome[wire.ServiceDumpRequest](acl.Service, acl.Node), readableInstances).
+				Within(scopeOf[wire.ServiceDumpRequest](allNodes, allServices)), nil, e.serviceDump),
 		call.Read(e.calls, wire.MethodInternalCatalogOverview, call.To(acl.Operator, acl.Read), nil, e.catalogOverview),
 	}
 }

@@ -112,7 +112,7 @@ type subscriber struct {
 	out        *eventWriter
 	allow      func() error // returns an error if the client may no longer follow; called before each message
 	token      string
-	rights     uint64 // identifies the rights by which the instances were filtered (see acl.Caller.Stamp)
+	rights     uint64 // identifies the rights by which the instances were filtered (see call.Asker.Stamp)
 	restoredAt uint64 // RestoredAt of the store that the instances are from
 	canMove    bool   // the client runs Lictor, and tries another server if this one ends the stream
 }
@@ -180,14 +180,15 @@ func (s *Subscriptions) follow(ctx, untilBehind context.Context, req *subscribe.
 		if err != nil {
 			return subscribe.Status(subscribe.Unknown, "%s", err)
 		}
-		if lastSent != nil && caller.Stamp() != client.rights {
+		a := &call.Asker{Caller: caller, State: store, Scope: serviceScope(req.Key)}
+		if lastSent != nil && a.Stamp() != client.rights {
 			return errNewRights
 		}
-		client.rights = caller.Stamp()
+		client.rights = a.Stamp()
 		if caller.Observe != nil { // in report mode, no other request shares the Caller
 			caller.From = "agent " + client.addr.String()
 		}
-		visible := current.seenBy(&call.Asker{Caller: caller, State: store}, req.Key)
+		visible := current.seenBy(a, req.Key)
 		switch {
 		case req.Peer != "": // there are no peer clusters
 			visible = &revision{store: visible.store, index: visible.index}
@@ -211,7 +212,7 @@ func (s *Subscriptions) follow(ctx, untilBehind context.Context, req *subscribe.
 
 		// If a change awaits the end of a pause, wake up then. Otherwise wake up after UseStep at the latest, so that Access.Caller
 		// resolves the token again, and the token does not count as unused.
-		if err := client.wait(ctx, cmp.Or(pauseLeft, access.UseStep), ws, caller, lookup); err != nil {
+		if err := client.wait(ctx, cmp.Or(pauseLeft, access.UseStep), ws, a, lookup); err != nil {
 			return err
 		}
 		select {
@@ -281,11 +282,11 @@ func (r *revision) seenBy(a *call.Asker, service string) *revision {
 }
 
 // wait blocks until a watch in ws fires, the caller's rights change, or d has passed. It returns an error if ctx has ended.
-func (client *subscriber) wait(ctx context.Context, d time.Duration, ws state.WatchSet, c *acl.Caller,
+func (client *subscriber) wait(ctx context.Context, d time.Duration, ws state.WatchSet, a *call.Asker,
 	lookup func(context.Context) (*acl.Caller, error)) error {
 	waitCtx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
-	call.Watch(waitCtx, ws, c, lookup)
+	call.Watch(waitCtx, ws, a, lookup)
 	return ctx.Err()
 }
 

@@ -20,14 +20,18 @@ import (
 func (e *API) healthMethods() []call.Method {
 	return []call.Method{
 		call.Read(e.calls, wire.MethodHealthChecksInState,
-			call.OnlyIf(seesSome[wire.ChecksInStateRequest](acl.Node), readableChecks), requireState, e.checksInState),
-		call.Read(e.calls, wire.MethodHealthNodeChecks, call.OnlyIf(seesAskedNode, readableChecks), requireNodeName, e.nodeChecks),
-		call.Read(e.calls, wire.MethodHealthServiceChecks, call.OnlyIf(seesInstancesOf, readableChecks), requireServiceName, e.serviceChecks),
-		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.InHandler, checkInstancesRequest, e.healthServiceNodes),
-		call.ReadAs(e.calls, wire.MethodHealthServiceNodesJSON, call.InHandler, func(req *wire.ServiceNodesJSONRequest) error {
+			call.OnlyIf(seesSome[wire.ChecksInStateRequest](acl.Node), readableChecks).
+				Within(scopeOf[wire.ChecksInStateRequest](allNodes, allServices)), requireState, e.checksInState),
+		call.Read(e.calls, wire.MethodHealthNodeChecks, call.OnlyIf(seesAskedNode, readableChecks).Within(nodeChecksScope), requireNodeName, e.nodeChecks),
+		call.Read(e.calls, wire.MethodHealthServiceChecks,
+			call.OnlyIf(seesInstancesOf, readableChecks).Within(instancesScope), requireServiceName, e.serviceChecks),
+		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.InHandler.Within(instancesScope), checkInstancesRequest, e.healthServiceNodes),
+		call.ReadAs(e.calls, wire.MethodHealthServiceNodesJSON, call.InHandler.Within(func(a *call.Asker, req *wire.ServiceNodesJSONRequest) acl.Scope {
+			return instancesScope(a, &req.ServiceSpecificRequest)
+		}), func(req *wire.ServiceNodesJSONRequest) error {
 			return checkInstancesRequest(&req.ServiceSpecificRequest)
 		}, e.healthServiceNodesJSON),
-		call.ReadAs(e.calls, wire.MethodHealthFailing, call.InHandler, nil, e.healthFailing),
+		call.ReadAs(e.calls, wire.MethodHealthFailing, call.InHandler.Within(failingScope), nil, e.healthFailing),
 	}
 }
 

@@ -16,10 +16,10 @@ import (
 func (e *API) kvsMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodKVSApply, call.Needs(mayChangeKey), checkKVS, e.kvsApply),
-		call.Read(e.calls, wire.MethodKVSGet, call.Needs(mayReadKey), nil, e.kvsGet),
+		call.Read(e.calls, wire.MethodKVSGet, call.Needs(mayReadKey).Within(keyScope), nil, e.kvsGet),
 		call.Read(e.calls, wire.MethodKVSList,
-			call.OnlyIf(seesEntries, call.Needs(mayListEntries).And(call.Shows(hideEntries))), nil, e.kvsList),
-		call.ReadAs(e.calls, wire.MethodKVSListKeys, call.InHandler, nil, e.kvsListKeys),
+			call.OnlyIf(seesEntries, call.Needs(mayListEntries).And(call.Shows(hideEntries))).Within(entriesScope), nil, e.kvsList),
+		call.ReadAs(e.calls, wire.MethodKVSListKeys, call.InHandler.Within(keysScope), nil, e.kvsListKeys),
 	}
 }
 

@@ -20,11 +20,11 @@ func (e *API) sessionMethods() []call.Method {
 		call.Routed(e.calls, wire.MethodSessionApply, call.Needs(mayChangeSession), e.checkSession, e.sessionApply),
 		call.Routed(e.calls, wire.MethodSessionRenew, call.Needs(mayRenewSession), requireSessionID, e.sessionRenew),
 		// The handler checks the right, because it depends on the node of the session.
-		call.ReadAs(e.calls, wire.MethodSessionGet, call.InHandler, requireSessionID, e.sessionGet),
+		call.ReadAs(e.calls, wire.MethodSessionGet, call.InHandler.Within(sessionsScope), requireSessionID, e.sessionGet),
 		call.Read(e.calls, wire.MethodSessionList,
-			call.OnlyIf(seesSome[wire.SessionSpecificRequest](acl.Session), call.Shows(hideSessions)), nil, e.sessionList),
+			call.OnlyIf(seesSome[wire.SessionSpecificRequest](acl.Session), call.Shows(hideSessions)).Within(sessionsScope), nil, e.sessionList),
 		call.Read(e.calls, wire.MethodSessionNodeSessions,
-			call.OnlyIf(seesSessionsOf, call.Shows(hideSessions)), requireNodeName, e.nodeSessions),
+			call.OnlyIf(seesSessionsOf, call.Shows(hideSessions)).Within(nodeSessionsScope), requireNodeName, e.nodeSessions),
 	}
 }
 

@@ -89,6 +89,11 @@ func (s *Store) ACLRoleByName(ws WatchSet, name string) (uint64, *wire.ACLRole) 
 	return tableRoles.findByName(s.read(ws), ws, name)
 }
 
+// WatchACLRolesAndPolicies adds to ws a watch for the next write of any role or policy.
+func (s *Store) WatchACLRolesAndPolicies(ws WatchSet) {
+	lastIndex(s.read(ws), ws, string(tableRoles), string(tablePolicies))
+}
+
 // ACLAuthMethod returns the auth method with a name, or nil if there is none.
 func (s *Store) ACLAuthMethod(ws WatchSet, name string) (uint64, *wire.ACLAuthMethod) {
 	return tableMethods.find(s.read(ws), ws, byID, name)
