@@ -1,11 +1,14 @@
 package httpapi
 
 import (
+	"bufio"
 	"cmp"
 	"context"
+	"net"
 	"net/http"
 	"time"
 
+	"lictor/agent/httpapi/listener"
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/limit"
 )
@@ -18,7 +21,7 @@ import (
 func (a *API) withDeadlines(w http.ResponseWriter, r *http.Request) *timedWriter {
 	t := &timedWriter{
 		ResponseWriter: w, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout, isHTTP2: r.ProtoMajor > 1, stopping: a.stopping,
-		onLimit: a.cfg.OnLimit,
+		onLimit: a.cfg.OnLimit, resumed: listener.TakeResumed(r),
 	}
 	if r.ContentLength != 0 {
 		t.rc.SetReadDeadline(time.Now().Add(t.timeout))
@@ -42,6 +45,16 @@ type timedWriter struct {
 	status int          // the HTTP status of the answer; 0 until the answer begins
 	audit  *audit.Entry // nil without an audit log, and after the request was parked (see listener.Parkable)
 	sent   parsed       // the request's parameters and token, once API.parse has read them
+
+	resumed listener.Resumed // the state of the request's first pass, if it was parked
+	parked  bool             // this pass has parked the request, and leaves the answer to the next one
+}
+
+// Hijack is called by http.ResponseController, to park the request.
+func (w *timedWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := w.rc.Hijack()
+	w.parked = err == nil
+	return conn, buffered, err
 }
 
 // WriteHeader records the status, and sends the header.
@@ -62,7 +75,11 @@ func (w *timedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // finish sets the deadline for the buffered rest of the answer. It is called when the
 // handler has returned.
-func (w *timedWriter) finish() { w.rc.SetWriteDeadline(time.Now().Add(w.timeout)) }
+func (w *timedWriter) finish() {
+	if !w.parked {
+		w.rc.SetWriteDeadline(time.Now().Add(w.timeout))
+	}
+}
 
 // timed runs one write with a deadline.
 func (w *timedWriter) timed(write func() error) error {

@@ -50,9 +50,11 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 		h.Set(k, v)
 	}
 	if a.log.IsDebug() {
-		start := time.Now()
+		start := cmp.Or(w.resumed.Since, time.Now())
 		defer func() {
-			a.log.Debug("request", "method", loggedMethod(r), "url", a.loggedURL(r.URL), "from", r.RemoteAddr, "latency", time.Since(start))
+			if !w.parked {
+				a.log.Debug("request", "method", loggedMethod(r), "url", a.loggedURL(r.URL), "from", r.RemoteAddr, "latency", time.Since(start))
+			}
 		}()
 	}
 	if a.cfg.Audit != nil {
@@ -230,9 +232,11 @@ func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
 	if a.cfg.Data.TranslateWAN {
 		h["X-Consul-Translate-Addresses"] = translatesWAN
 	}
-	begun := time.Now()
+	begun := cmp.Or(w.resumed.Since, time.Now())
 	err := a.run(w, r, row, head)
-	a.measure(row, r.Method, begun, err)
+	if !w.parked {
+		a.measure(row, r.Method, begun, err)
+	}
 	return err
 }
 
@@ -264,7 +268,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	if mayWait {
 		// The listener can park a waiting request, and hands it to this API again when the wait ends (listener/parked.go). Such a
 		// request brings the state of its first pass.
-		req.Resumed = listener.TakeResumed(r)
+		req.Resumed = w.resumed
 		if beginsWait := req.IsRead() && !req.Resumed.WasParked(); beginsWait {
 			done, err := listener.AdmitWait(w, r)
 			if err != nil {

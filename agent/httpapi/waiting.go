@@ -52,13 +52,13 @@ func (a *API) serveWaiting(w *timedWriter, r *handler.Request, row *compiledRout
 		})
 	}
 	r.Request = original.WithContext(ctx)
-	r.Waits, r.KeptUntil = true, keptUntil
+	r.Waits, r.KeptUntil, r.MayPark = true, keptUntil, !a.agentAuthorizes(row)
 	err := a.authorizeAndHandle(w, r, row)
 	stopWatchingDefault()
 	cancel(nil)
 	watching.Wait()
 	r.Request = original
-	r.Waits, r.KeptUntil = false, nil
+	r.Waits, r.KeptUntil, r.MayPark = false, nil, false
 	cause := context.Cause(ctx)
 	interrupted := errors.Is(err, handler.ErrNewRights) || errors.Is(cause, handler.ErrNewRights) || errors.Is(cause, errRetired)
 	answerHasBegun := w.status != 0

@@ -8,6 +8,7 @@ import (
 
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
+	"lictor/agent/httpapi/views"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
@@ -66,7 +67,7 @@ func (a *API) healthInstances(w http.ResponseWriter, r *handler.Request, req *wi
 		if answered, err := a.answerFromView(w, r, read, req, onlyPassing); answered || err != nil {
 			return err
 		}
-	} else if r.Resumed.WasParked() {
+	} else if _, waitedForView := r.Resumed.Change.(*views.Ticket); waitedForView {
 		// The view could answer this request before it was parked, so its token has lost rights since. Answer at once.
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}

@@ -9,7 +9,6 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/cache"
 	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/httpapi/views"
 	"lictor/internal/apijson"
@@ -68,7 +67,7 @@ func (a *API) answerFromView(w http.ResponseWriter, r *handler.Request, read rea
 	} else {
 		a.Servers.JoinPacing(r, o)
 	}
-	mayPark := minIndex > 0 && !r.Resumed.DoNotPark && time.Now().Before(deadline)
+	mayPark := minIndex > 0 && time.Now().Before(deadline)
 	if mayPark && a.park(w, r, service, o, deadline) {
 		return true, nil
 	}
@@ -151,10 +150,7 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
 func (a *API) park(w http.ResponseWriter, r *handler.Request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
-	if r.Head { // a HEAD request has GET in r.Method, so the second pass would answer with a body
-		return false
-	}
-	parked, ok := listener.CanPark(r.Request)
+	parked, ok := r.CanPark()
 	if !ok {
 		return false
 	}

@@ -100,6 +100,7 @@ func (r *Request) StartOver(w http.ResponseWriter) {
 		w.Header().Del(name)
 	}
 	r.Params = r.Params.Without("index", "hash", "cached")
+	r.Resumed.AnswerNow = true // what has arrived while the request was parked may be for the old rights
 }
 
 // seesNothingHeader is the header that says that the token may read none of the requested objects. It does not reveal whether such

@@ -49,19 +49,23 @@ func (s *Servers) Answer[R any, P withMeta[R]](w http.ResponseWriter, r *Request
 	return s.Serve(w, r, kind, reads.Read{Name: method, Req: req, Fetch: fetch})
 }
 
-// Serve answers a read from the cache, from a shared call, or from a call of its own.
-func (s *Servers) Serve(w http.ResponseWriter, r *Request, kind ReadKind, read reads.Read) (err error) {
-	s.pace(r, read.Req.Options())
-	// A paced request belongs to a large group of callers for the same path: see JoinPacing.
-	worthSharing := func() bool { return r.Pacing.IsPaced() || s.Sharer.IsLarge(r.URL.Path) }
-	var answer *reads.Answer
-	switch {
-	case read.Req.Options().UseCache:
-		return s.serveCached(w, r, read)
-	case !read.Volatile && worthSharing():
-		answer, err = s.Sharer.Fetch(r.Context(), read)
-	default:
-		answer, err = read.Fetch(r.Context(), read.Req)
+// Serve answers a read from the cache, from a shared call, or from a call of its own. It may park a blocking query (parked.go), so the
+// handler must return next, without an answer of its own.
+func (s *Servers) Serve(w http.ResponseWriter, r *Request, kind ReadKind, read reads.Read) error {
+	answer, err := r.resume(read)
+	if answer == nil && err == nil {
+		if s.park(w, r, read) {
+			return nil
+		}
+		s.pace(r, read.Req.Options())
+		switch {
+		case read.Req.Options().UseCache:
+			return s.serveCached(w, r, read)
+		case s.worthSharing(r, read):
+			answer, err = s.Sharer.Fetch(r.Context(), read)
+		default:
+			answer, err = read.Fetch(r.Context(), read.Req)
+		}
 	}
 	if err != nil {
 		SetUnknownMeta(w.Header())
@@ -73,6 +77,12 @@ func (s *Servers) Serve(w http.ResponseWriter, r *Request, kind ReadKind, read r
 	}
 	s.Sharer.RecordSize(r.URL.Path, answer.Size())
 	return r.WriteReserved(w, answer)
+}
+
+// worthSharing reports whether a read should look for identical ones. A paced request belongs to a large group of callers for the same
+// path: see JoinPacing.
+func (s *Servers) worthSharing(r *Request, read reads.Read) bool {
+	return !read.Volatile && (r.Pacing.IsPaced() || s.Sharer.IsLarge(r.URL.Path))
 }
 
 // serveCached answers a read from the cache. The first read creates the entry.

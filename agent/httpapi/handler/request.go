@@ -27,6 +27,8 @@ type Request struct {
 
 	// KeptUntil is set for a request that waits. In report mode, its refusals stay in the report until this context ends.
 	KeptUntil context.Context
+	// MayPark is set for a request that waits, unless this agent must watch its rights meanwhile.
+	MayPark bool
 	// Resumed is set if the request is handled for the second time, after it was parked: it has waited for a change in the listener,
 	// without a running handler. It is zero for other requests.
 	Resumed listener.Resumed
@@ -94,6 +96,15 @@ func (r *Request) Near() wire.QuerySource {
 // DatacenterRequest returns a request about a whole datacenter.
 func (r *Request) DatacenterRequest() *wire.DCSpecificRequest {
 	return &wire.DCSpecificRequest{Datacenter: r.DC(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: r.Near()}
+}
+
+// CanPark is like listener.CanPark. It also returns false if the handler or the API must stay with the request.
+func (r *Request) CanPark() (listener.Parkable, bool) {
+	// A HEAD request has GET in r.Method, so the second pass would answer with a body.
+	if !r.MayPark || r.Head || r.Resumed.DoNotPark {
+		return listener.Parkable{}, false
+	}
+	return listener.CanPark(r.Request, r.Resumed)
 }
 
 // Park hands a request over to its hijacked connection, where it waits for a change without a running handler. The handler must return

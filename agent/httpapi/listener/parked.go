@@ -2,8 +2,10 @@ package listener
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"os"
 	"sync"
@@ -12,12 +14,10 @@ import (
 	"lictor/agent/telemetry/audit"
 )
 
-// While a request waits in a handler, net/http keeps two goroutines, buffers and the parsed
-// header for it: some 30 KiB. Thousands of callers may wait for one service, so their
-// requests are parked: the handler takes the connection from the HTTP server and returns.
-// What stays is the text of the request and one small goroutine, which notices when the
-// client hangs up. When the service has changed, or the wait is over, the listener hands
-// the connection to the HTTP server again, which reads the same request a second time.
+// While a request waits in a handler, net/http keeps two goroutines, buffers and the parsed header for it: some 35 KiB. Thousands of
+// blocking queries may wait at the same time, so they are parked: the handler takes the connection from the HTTP server and returns. What
+// stays is the text of the request and one small goroutine, which notices when the client hangs up. After the Change for which the request
+// waits, the listener hands the connection to the HTTP server again, which reads the same request a second time.
 
 // parking holds the connections of one listener whose requests are parked.
 type parking struct {
@@ -100,34 +100,47 @@ func (p *parking) close() {
 
 // Resumed is the state of a request that was parked.
 type Resumed struct {
-	Deadline  time.Time // when the request's wait time is over
+	Change    Change    // for which the request has waited
+	Since     time.Time // when the request was first parked
+	Deadline  time.Time // when the request's wait time is over; zero if the Change has kept that time
 	Rights    uint64    // identifies the rights with which the wait has begun
 	AnswerNow bool      // the servers' state was replaced, or the request has other rights: answer regardless of the index
 	DoNotPark bool      // the client has already sent its next request, so this one must wait in the handler
 }
 
 // WasParked reports whether the request was parked, and is now handled for the second time. It is false for the zero value.
-func (r Resumed) WasParked() bool { return !r.Deadline.IsZero() }
+func (r Resumed) WasParked() bool { return !r.Since.IsZero() }
 
 // TakeResumed returns the state of a request that was parked, and clears that state in the connection. It returns the zero value if the
-// request was not parked.
+// request was not parked. It must be called for every request, even one that is refused, or the next request would get the state.
 func TakeResumed(r *http.Request) Resumed {
 	c, ok := PlainConn(r)
 	if !ok || !c.resumed.WasParked() {
 		return Resumed{}
 	}
-	defer func() { c.resumed = Resumed{} }() // the state does not apply to the next request on this connection
+	defer func() { c.resumed = Resumed{} }()
 	return c.resumed
+}
+
+// FewRequests is how many requests a listener can have in their handlers before IsCrowded is true.
+const FewRequests = 32
+
+// IsCrowded reports whether the listener of a request has so many requests in their handlers that their memory matters.
+func IsCrowded(r *http.Request) bool {
+	l, ok := r.Context().Value(listenerKey{}).(*Listener)
+	return ok && l.Running() > FewRequests
 }
 
 // Parkable is a request that can be parked. To park it, the handler calls Hijack and then Wait, and returns without an answer.
 type Parkable struct {
-	conn *Conn
-	text []byte // the request, as the HTTP server will read it again
+	conn  *Conn
+	text  []byte // the request, as the HTTP server will read it again
+	since time.Time
 }
 
 // CanPark returns a request as a Parkable. It returns false unless the request is small, has no body, and has come over plain HTTP/1.
-func CanPark(r *http.Request) (Parkable, bool) {
+// resumed is the result of TakeResumed.
+func CanPark(r *http.Request, resumed Resumed) (Parkable, bool) {
 	c, ok := PlainConn(r)
 	if !ok || c.listener == nil || r.ProtoMajor != 1 || r.ContentLength != 0 || r.URL.Host != "" {
 		return Parkable{}, false
@@ -136,11 +149,11 @@ func CanPark(r *http.Request) (Parkable, bool) {
 	text.WriteString(r.Method + " " + r.RequestURI + " " + r.Proto + "\r\nHost: " + r.Host + "\r\n")
 	r.Header.Write(&text) // cannot fail: it writes to memory
 	text.WriteString("\r\n")
-	return Parkable{c, text.Bytes()}, text.Len() <= maxParked
+	return Parkable{c, text.Bytes(), cmp.Or(resumed.Since, time.Now())}, text.Len() <= maxParked
 }
 
-// Hijack takes the connection from the HTTP server, until deadline at the latest. If it returns false, the handler keeps the request.
-// deadline and rights come back in Resumed.
+// Hijack takes the connection from the HTTP server, until deadline at the latest, unless that is zero. If it returns false, the handler
+// keeps the request. deadline and rights come back in Resumed.
 func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time, rights uint64) bool {
 	c, parking := p.conn, &p.conn.listener.parking
 	if !parking.enter(c) {
@@ -154,7 +167,7 @@ func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time, rights uint6
 	}
 	more, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // the client may have sent the next request
 	c.replay = append(p.text, more...)
-	c.resumed = Resumed{Deadline: deadline, Rights: rights, DoNotPark: len(more) > 0}
+	c.resumed = Resumed{Since: p.since, Deadline: deadline, Rights: rights, DoNotPark: len(more) > 0}
 	parking.setDeadline(c, deadline)
 	return true
 }
@@ -162,7 +175,8 @@ func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time, rights uint6
 // KeepAudit stores the audit entry of the request for Conn.TakeAudit. If the client hangs up, the connection ends the entry.
 func (p Parkable) KeepAudit(e *audit.Entry) { p.conn.audit.Store(e) }
 
-// Change is the event for which a parked request waits.
+// Change is the event for which a parked request waits. If it is an io.Closer, it is closed when the HTTP server has the connection back, or
+// the client has hung up.
 type Change interface {
 	// Notify calls wake when the event has happened.
 	Notify(wake func())
@@ -190,6 +204,9 @@ func (p Parkable) Wait(credentialCtx context.Context, change Change, pause Pause
 func (c *Conn) wait(credentialCtx context.Context, change Change, pause Pause) {
 	defer c.listener.parking.tasks.Done()
 	defer pause.Leave()
+	if closer, ok := change.(io.Closer); ok {
+		defer closer.Close()
+	}
 	pause.AwaitResume(c.listener.group.cfg.StopCtx)
 	// Every reason to end the wait ends the Read below: the wait time is its deadline, the other events move the deadline into the
 	// past, and a client that hangs up causes another error.
@@ -198,6 +215,7 @@ func (c *Conn) wait(credentialCtx context.Context, change Change, pause Pause) {
 	var next [1]byte
 	n, err := c.Conn.Read(next[:])
 	stop()
+	c.resumed.Change = change
 	c.resumed.AnswerNow = change.Leave() || credentialCtx.Err() != nil
 	c.listener.parking.leave(c) // from now on, no other goroutine sets the deadline
 	if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
