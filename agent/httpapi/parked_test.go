@@ -59,6 +59,17 @@ func (q queues) Queue(of views.Service, after uint64, rights *uint64) *views.Tic
 // viewing serves an API with a view of the service "web", whose index is 7.
 func viewing(t *testing.T, cfg Config) *viewed {
 	t.Helper()
+	v := withoutView(t, cfg)
+	first := v.dial()
+	first.ask(0, "0s&cached")
+	first.want("7")
+	first.Close()
+	return v
+}
+
+// withoutView is like viewing, but leaves it to the first request to start the view.
+func withoutView(t *testing.T, cfg Config) *viewed {
+	t.Helper()
 	v := &viewed{oneService: oneService{make(chan subscribe.Event)}, t: t, queued: make(chan struct{}, 100)}
 	var once sync.Once
 	set := views.New(views.Config{Log: hclog.NewNullLogger(), LostAfter: time.Minute,
@@ -71,10 +82,6 @@ func viewing(t *testing.T, cfg Config) *viewed {
 	cfg.Views = queues{set, v.queued}
 	v.listener, v.addr, _, v.done = retirable(t, cfg, false)
 	go func() { v.set(7); v.events <- subscribe.Event{Index: 7, EndOfSnapshot: true} }()
-	first := v.dial()
-	first.ask(0, "0s&cached")
-	first.want("7")
-	first.Close()
 	return v
 }
 
@@ -179,6 +186,16 @@ func TestOddRequestsAreAnswered(t *testing.T) {
 		t.Log(name)
 		c.want("7")
 	}
+}
+
+func TestRequestThatStartsAViewIsParked(t *testing.T) {
+	t.Parallel()
+	v := withoutView(t, Config{})
+	c := v.dial()
+	c.ask(7, "1m")
+	v.parked(1)
+	v.set(8)
+	c.want("8")
 }
 
 func TestParkedRequestTimesOut(t *testing.T) {

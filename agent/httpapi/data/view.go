@@ -68,6 +68,10 @@ func (a *API) answerFromView(w http.ResponseWriter, r *handler.Request, read rea
 		a.Servers.JoinPacing(r, o)
 	}
 	mayPark := minIndex > 0 && time.Now().Before(deadline)
+	if mayPark && !r.Resumed.WasParked() && !o.UseCache && !a.awaitView(r.Context(), service, deadline) {
+		reads.WaitUntil(o, deadline)
+		return false, nil
+	}
 	if mayPark && a.park(w, r, service, o, deadline) {
 		return true, nil
 	}
@@ -146,6 +150,15 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
 	body, err := apijson.AppendInstances(nil, nodes, onlyPassing, a.MaxResponse)
 	return &reads.Answer{Body: body, Err: handler.RPCError(err)}
+}
+
+// awaitView waits for the first instances of a new view, because a request can be parked only on a view that has them. It returns false if
+// no view can answer.
+func (a *API) awaitView(ctx context.Context, service views.Service, deadline time.Time) bool {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	_, err := a.Views.GetWithRights(ctx, service, 0, new(uint64), 0)
+	return !errors.Is(err, views.ErrNoView)
 }
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
