@@ -16,10 +16,10 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/memberlist"
 
-	"lictor/internal/accept"
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/limit/loglimit"
+	"lictor/internal/netio"
 	"lictor/internal/sleep"
 	"lictor/tlsutil"
 )
@@ -150,7 +150,7 @@ func sendUnlessClosed[T any](l *link, ch chan<- T, v T) bool {
 
 func (l *link) acceptStreams() {
 	for {
-		c, err := accept.Next(l.lifetime, l.tcp, func(err error) { l.logSocketFailure("accept", err) })
+		c, err := netio.Accept(l.lifetime, l.tcp, func(err error) { l.logSocketFailure("accept", err) })
 		if err != nil {
 			return
 		}

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"lictor/internal/accept"
 	"lictor/internal/limit/connlimit"
+	"lictor/internal/netio"
 )
 
 // conn is the TCP connection of a client.
@@ -50,7 +50,7 @@ func (s *Server) serveTCP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 		s.log.warnLimited("accepting on "+l.Addr().String()+" failed, will retry", "error", err)
 	}
 	for {
-		accepted, err := accept.Next(l.finishCtx, l.tcp, logFailure)
+		accepted, err := netio.Accept(l.finishCtx, l.tcp, logFailure)
 		// After Finish, still accept the connections that are queued, and close the socket when there are no more.
 		if tcp, ok := l.tcp.(*net.TCPListener); ok && err != nil && l.isFinishing() {
 			err = lastRead(tcp.SetDeadline, func() (err error) {

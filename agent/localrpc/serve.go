@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"lictor/internal/accept"
 	"lictor/internal/limit"
+	"lictor/internal/netio"
 )
 
 // Serve serves connections from ln until ctx is done. It returns an error only if ln
@@ -29,7 +29,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	defer ln.Close()
 	defer context.AfterFunc(ctx, func() { ln.Close() })()
 	for {
-		nc, err := accept.Next(ctx, ln, func(err error) { s.warn("cannot accept a connection", "err", err) })
+		nc, err := netio.Accept(ctx, ln, func(err error) { s.warn("cannot accept a connection", "err", err) })
 		switch {
 		case ctx.Err() != nil:
 			if err == nil {

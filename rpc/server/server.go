@@ -12,10 +12,10 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/internal/accept"
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/limit/loglimit"
+	"lictor/internal/netio"
 	"lictor/rpc"
 	"lictor/rpc/internal/socket"
 	"lictor/rpc/internal/traffic"
@@ -195,7 +195,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		}
 	}
 	for {
-		raw, err := accept.Next(ctx, ln, logFailure)
+		raw, err := netio.Accept(ctx, ln, logFailure)
 		switch {
 		case ctx.Err() != nil:
 			if err == nil {

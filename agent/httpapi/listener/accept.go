@@ -5,9 +5,9 @@ import (
 	"net"
 	"sync"
 
-	"lictor/internal/accept"
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
+	"lictor/internal/netio"
 )
 
 // socket is a listening socket that knows whether it was closed. The error of Accept does not always tell a close from a failure.
@@ -97,7 +97,7 @@ func (l *limitListener) accept() {
 		}
 	}
 	for {
-		c, err := accept.Next(l.socket.openCtx, l.socket, logFailure)
+		c, err := netio.Accept(l.socket.openCtx, l.socket, logFailure)
 		if err != nil {
 			// The socket is closed. The error ends the HTTP server's Serve, so first give the server the connections that it still
 			// has to answer: those in a handshake, if the listener is retired, and the parked ones.

@@ -1,4 +1,4 @@
-package accept_test
+package netio_test
 
 import (
 	"context"
@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/internal/accept"
+	"lictor/internal/netio"
 )
 
 // scripted is a listener whose Accept returns the errors in turn, and repeats the last one. nil stands for a connection.
@@ -29,7 +29,7 @@ func (l *scripted) Accept() (net.Conn, error) {
 	return &net.TCPConn{}, nil
 }
 
-func TestNext(t *testing.T) {
+func TestAccept(t *testing.T) {
 	for name, c := range map[string]struct {
 		accepts  []error
 		want     error
@@ -45,7 +45,7 @@ func TestNext(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 950*time.Millisecond)
 				defer cancel()
 				reported := 0
-				conn, err := accept.Next(ctx, &scripted{errs: c.accepts}, func(error) { reported++ })
+				conn, err := netio.Accept(ctx, &scripted{errs: c.accepts}, func(error) { reported++ })
 				if !errors.Is(err, c.want) || (conn == nil) != (c.want != nil) || reported != c.reported {
 					t.Errorf("Next = %v, %v after %d reports, want the error %v after %d", conn, err, reported, c.want, c.reported)
 				}

@@ -1,5 +1,6 @@
-// Package accept takes connections from a listener, and retries after temporary failures, such as a lack of file descriptors.
-package accept
+// Package netio accepts connections in spite of temporary failures, such as a lack of file descriptors, and reads and writes them without
+// waking other threads.
+package netio
 
 import (
 	"context"
@@ -13,11 +14,11 @@ import (
 // pause is the wait after a failed accept.
 const pause = 100 * time.Millisecond
 
-// Next returns the next connection of ln. If an accept fails, Next passes the error to report, pauses, and tries again. It
+// Accept returns the next connection of ln. If an accept fails, Accept passes the error to report, pauses, and tries again. It
 // returns the error instead if ln is closed or ctx has ended.
 //
 // The end of ctx does not interrupt an accept that blocks: the caller must close ln, or set its deadline.
-func Next(ctx context.Context, ln net.Listener, report func(error)) (net.Conn, error) {
+func Accept(ctx context.Context, ln net.Listener, report func(error)) (net.Conn, error) {
 	for {
 		conn, err := ln.Accept()
 		if err == nil || errors.Is(err, net.ErrClosed) || ctx.Err() != nil {
