@@ -255,6 +255,17 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), s
 				beforeBlock()
 				beforeBlock = nil
 			}
+			// The inside of a long string needs no scan, so it bypasses the buffer of br.
+			if direct := int(min(sc.skip, uint64(cap(dst)-len(dst)))); keeping && direct > br.Size() {
+				n, err := br.Read(dst[len(dst) : len(dst)+direct])
+				dst, sc.skip = dst[:len(dst)+n], sc.skip-uint64(n)
+				if sc.complete() {
+					return dst, nil
+				} else if err != nil {
+					return dst, err
+				}
+				continue
+			}
 			if _, err := br.Peek(1); err != nil {
 				return dst, err
 			}

@@ -130,7 +130,7 @@ func (o *outBuf) grow(n int) error {
 
 // enlarge replaces the buffer with one that has room for n more bytes. It returns an error if reserve refuses the memory.
 func (o *outBuf) enlarge(n int) error {
-	size := max(len(o.b)+n, cap(o.b)+cap(o.b)/2, 512)
+	size := buffer.SizeFor(max(len(o.b)+n, cap(o.b)+cap(o.b)/2, 512))
 	if size > buffer.SharedSize && o.reserve != nil {
 		if o.err == nil { // the encoder may go on after an error
 			o.err = o.reserve(size)
