@@ -1,5 +1,3 @@
-// Package netio accepts connections in spite of temporary failures, such as a lack of file descriptors, and reads and writes them without
-// waking other threads.
 package netio
 
 import (

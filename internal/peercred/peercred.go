@@ -12,6 +12,8 @@ import (
 	"net"
 	"net/netip"
 	"os"
+
+	"lictor/internal/netio"
 )
 
 var (
@@ -44,7 +46,7 @@ func userOf(uid uint32, err error) User {
 }
 
 func tcpPeer(conn net.Conn) (uint32, error) {
-	c, isTCP := conn.(*net.TCPConn)
+	c, isTCP := conn.(netio.TCPConn)
 	if !isTCP {
 		return 0, fmt.Errorf("a %T has no user", conn)
 	}

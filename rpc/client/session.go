@@ -309,9 +309,7 @@ func (s *session) close() {
 // abort is like close, but also discards unsent data. Otherwise the kernel would keep retransmitting, and an abandoned write
 // could reach the server minutes later.
 func (s *session) abort() {
-	if tcp := socket.UnderlyingTCP(s.conn.Conn); tcp != nil {
-		tcp.SetLinger(0) // makes Close discard the unsent data
-	}
+	socket.DiscardOnClose(s.conn.Conn)
 	s.close()
 }
 

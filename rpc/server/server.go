@@ -209,7 +209,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 			return fmt.Errorf("rpc: listener %s was closed: %w", ln.Addr(), err)
 		default:
 			socket.RetransmitSteadily(raw)
-			if sc := s.admit(raw); sc != nil {
+			if sc := s.admit(netio.Direct(raw)); sc != nil {
 				handlers.Go(func() { s.handle(ctx, sc) })
 			}
 		}

@@ -117,7 +117,7 @@ func (l *limitListener) accept() {
 // admit passes an accepted socket on to the HTTP server, or refuses it.
 func (l *limitListener) admit(raw net.Conn) {
 	g := l.group
-	c := &Conn{Conn: raw, group: g, headers: g.newHeaderMeter(), calls: connlimit.ConnCalls{Calls: g.cfg.Calls}}
+	c := &Conn{Conn: netio.Direct(raw), group: g, headers: g.newHeaderMeter(), calls: connlimit.ConnCalls{Calls: g.cfg.Calls}}
 	if !l.secure {
 		c.listener = l
 	}

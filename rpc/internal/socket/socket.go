@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"time"
 
+	"lictor/internal/netio"
 	"lictor/rpc"
 	"lictor/tlsutil"
 )
@@ -27,7 +28,7 @@ func DialTCP(ctx context.Context, addr string, source netip.Addr) (net.Conn, err
 	}
 	conn, err := d.DialContext(ctx, "tcp", addr)
 	RetransmitSteadily(conn)
-	return conn, err
+	return netio.Direct(conn), err
 }
 
 // StalledAfter is how long a failed handshake must have lasted to count as stalled. A server that refuses TLS closes the
@@ -69,17 +70,16 @@ func (c *prefixConn) Write(p []byte) (int, error) {
 // CloseWrite tells the peer that no more data follows. Over TLS it sends an alert.
 func (c *prefixConn) CloseWrite() error { return rpc.CloseWrite(c.Conn) }
 
-// UnderlyingTCP returns the TCP connection under TLS and WithPrefix, or nil if conn is not TCP.
-func UnderlyingTCP(conn net.Conn) *net.TCPConn {
+// DiscardOnClose makes Close discard the unsent data of the TCP connection under TLS and WithPrefix.
+func DiscardOnClose(conn net.Conn) {
 	switch c := conn.(type) {
 	case *prefixConn:
-		return UnderlyingTCP(c.Conn)
+		DiscardOnClose(c.Conn)
 	case *tls.Conn:
-		return UnderlyingTCP(c.NetConn())
-	case *net.TCPConn:
-		return c
+		DiscardOnClose(c.NetConn())
+	case netio.TCPConn:
+		c.SetLinger(0)
 	}
-	return nil
 }
 
 // lingerTime and lingerBytes limit how much Linger reads.

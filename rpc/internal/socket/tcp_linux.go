@@ -4,6 +4,8 @@ import (
 	"net"
 
 	"golang.org/x/sys/unix"
+
+	"lictor/internal/netio"
 )
 
 // RetransmitSteadily turns on linear timeouts for thin TCP streams: while few packets are in flight, the kernel retransmits a
@@ -26,7 +28,7 @@ func PeerHasClosed(conn net.Conn) (closed bool) {
 
 // withSocket calls use with the file descriptor of conn, if that is an open TCP connection.
 func withSocket(conn net.Conn, use func(fd int)) {
-	tcp, ok := conn.(*net.TCPConn)
+	tcp, ok := conn.(netio.TCPConn)
 	if !ok {
 		return
 	}
