@@ -16,7 +16,7 @@ import (
 // record, ends in recordSet.zone, such as dc1.consul.
 //
 // The dns library packs all other answers. With the library, a service query that fills an answer of 1232 bytes would
-// take almost twice the CPU time (test/bench/README.md).
+// take almost twice the CPU time.
 
 // packedRR is a record in wire format, without its owner name.
 type packedRR []byte

@@ -1,156 +1,162 @@
 package main
 
 import (
-	"bytes"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"slices"
-	"strings"
+	"regexp"
 	"time"
-
-	"lictor/test/harness/launch"
 )
 
-// Building the program, starting one agent, and reading its memory.
+var agentScene = scene{name: "agent", sizes: []int{10, 1000}, load: localServices(ttlCheck), rows: []row{
+	clientMemory,
+	{name: "services", items: all, op: get("/v1/agent/services")},
+	{name: "services ?filter, 1 service", items: one, op: get("/v1/agent/services" + filter(`Service == "local-1"`))},
+	{name: "checks", items: all, op: get("/v1/agent/checks")},
+	{name: "service", op: numbered("/v1/agent/service/local-%d")},
+	{name: "health by name", items: one, op: numbered("/v1/agent/health/service/name/local-%d")},
+	{name: "self", op: get("/v1/agent/self"), smallOnly: true},
+	{name: "members", items: exactly(2), op: get("/v1/agent/members"), smallOnly: true},
+	{name: "status leader", op: get("/v1/status/leader"), smallOnly: true},
+	{name: "metrics", op: get("/v1/agent/metrics"), smallOnly: true},
+	{name: "metrics for Prometheus", op: get("/v1/agent/metrics?format=prometheus")},
+	{name: "metrics for Prometheus, server", op: each(func(c *cluster, _ int) request {
+		return request{agent: c.server(), via: gzipped, path: "/v1/agent/metrics?format=prometheus"}
+	})},
+	{name: "TTL pass", start: giveOutputs, op: ttlPass},
+	{name: "TTL change, until in the catalog", op: ttlFlip, serial: true, most: 10},
+	{name: "register, deregister", op: registerAndDeregister, serial: true, most: 10},
+	{name: "catalog node", items: all, op: get("/v1/catalog/node/client")},
+	{name: "health service, 1 instance", items: one, op: numbered("/v1/health/service/local-%d")},
+	{name: "DNS A, 1 instance", items: one, op: address("local-#.service.consul")},
+	{name: "event fire", op: fireEvent, serial: true, most: 20, smallOnly: true},
+	{name: "event list", start: fireEvents, op: get("/v1/event/list"), smallOnly: true},
+	{name: "reload", bulk: true, op: reload, most: 1},
+	{name: "CLI validate", bulk: true, op: command(appToken, "validate", "client/config")},
+	restart("client start", theClient, "/v1/kv/app/ready"),
+}}
 
-// Addresses of the two agents; the ports are the defaults.
-const (
-	serverIP = "127.91.7.1"
-	clientIP = "127.91.7.2"
-)
-
-// build builds the stripped binary in a folder of its own, which is the caller's
-// to remove. If LICTOR_BENCH_BIN is set, it returns the program at that absolute path instead.
-func build() (dir, bin string, err error) {
-	if dir, err = os.MkdirTemp("", "lictor-bench-"); err != nil {
-		return "", "", err
-	}
-	if bin = os.Getenv("LICTOR_BENCH_BIN"); bin != "" {
-		return dir, bin, nil
-	}
-	bin = filepath.Join(dir, "lictor")
-	cmd := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", bin, ".")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return dir, "", fmt.Errorf("build: %w\n%s", err, out)
-	}
-	return dir, bin, nil
+// checksScene has as many checks as its size, which all pass.
+func checksScene(name string, newCheck func(c *cluster) object) scene {
+	start := localServices(newCheck) // it is no load, because the agents' idle time is measured after that
+	return scene{name: name, sizes: []int{1000}, rows: []row{{name: "one run", start: start, gauge: checkCost}, clientMemory.after(start)}}
 }
 
-// starts measures how large the binary is, and how fast agents are there.
-func starts(dir, bin, key string) ([]row, error) {
-	const times, mega = 7, 1e6
-	st, err := os.Stat(bin)
+// localServices gives the client agent as many services as the scene's size, in a file, and waits until the catalog has them.
+func localServices(newCheck func(c *cluster) object) func(*cluster) error {
+	return func(c *cluster) error {
+		if _, done := c.ids.LoadOrStore("local services", ""); done {
+			return nil
+		}
+		var services []object
+		for i := range c.size {
+			check := newCheck(c)
+			check["status"] = "passing"
+			services = append(services, object{
+				"name": fmt.Sprint("local-", i), "port": 8000 + i, "tags": []string{"prod"}, "token": appToken, "check": check,
+			})
+		}
+		if err := c.client().configure("services", object{"services": services}); err != nil {
+			return err
+		}
+		if err := reload(c, 0); err != nil {
+			return err
+		}
+		return c.eventually("the services in the catalog", func() error {
+			c.settle()
+			return c.expectItems("/v1/health/node/client", c.size+1)
+		})
+	}
+}
+
+var reload = call(manage(put("/v1/agent/reload", nil)))
+
+const checkInterval = 5 * time.Second
+
+func ttlCheck(*cluster) object { return object{"ttl": "1h"} }
+
+func httpCheck(c *cluster) object {
+	return object{"http": "http://" + c.standIns.web.Addr().String() + "/health", "interval": checkInterval.String()}
+}
+
+func tcpCheck(c *cluster) object {
+	return object{"tcp": c.standIns.tcp.Addr().String(), "interval": checkInterval.String()}
+}
+
+// checkCost is a gauge for what one run of a check costs the client, after each has run twice.
+func checkCost(c *cluster) (float64, error) {
+	warmUp, length := 12*time.Second, 4*checkInterval
+	if *short {
+		warmUp, length = 0, checkInterval
+	}
+	time.Sleep(warmUp) // real time: the checks run
+	before, runsBefore := c.read(), c.standIns.checked.Load()
+	time.Sleep(length) // real time: the length of the measurement
+	var runs int
+	err := c.eventually("the checks", func() error {
+		if runs = int(c.standIns.checked.Load() - runsBefore); runs < c.size {
+			return fmt.Errorf("only %d have run", runs)
+		}
+		return nil
+	})
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	var ready, answers []float64
-	for i := range times {
-		server, ms, err := start(dir, bin, "server", serverIP, key)
-		if err != nil {
-			return nil, err
-		}
-		ready = append(ready, ms)
-		if i < times-1 {
-			server.Kill()
-			os.RemoveAll(filepath.Join(dir, "server"))
-			continue
-		}
-		defer server.Kill()
-	}
-	for range times {
-		client, ms, err := start(dir, bin, "client", clientIP, key)
-		if err != nil {
-			return nil, err
-		}
-		answers = append(answers, ms)
-		client.Kill()
-	}
-	return []row{
-		{"size of the stripped binary", "MB", float64(st.Size()) / mega, 0, 0, 34},
-		{"start of a single new server until it has taken a write (median of 7)", "ms", median(ready), 0, 0, 300},
-		{"start of a client agent until its API answers (median of 7)", "ms", median(answers), 0, 0, 100},
-	}, nil
+	return c.figureSince(before, runs).Client, c.expectItems("/v1/health/state/critical", 0)
 }
 
-func prepare(dir, bin string) (key string, err error) {
-	for _, args := range [][]string{
-		{"tls", "ca", "create"}, {"tls", "cert", "create", "-server"}, {"tls", "cert", "create", "-client"},
-	} {
-		cmd := exec.Command(bin, args...)
-		cmd.Dir = dir
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return "", fmt.Errorf("%v: %w\n%s", args, err, out)
-		}
+// inCatalog sends a change to the client agent, and waits until the catalog has it: until the server's answer for path matches.
+func (c *cluster) inCatalog(change request, path string, want *regexp.Regexp) error {
+	if err := c.send(change); err != nil {
+		return err
 	}
-	out, err := exec.Command(bin, "keygen").Output()
-	return strings.TrimSpace(string(out)), err
+	before := c.received.Load()
+	defer c.received.Store(before) // the number of attempts differs
+	for index, end := "0", time.Now().Add(patience); time.Now().Before(end); {
+		reply, err := c.do(request{agent: c.server(), path: path + "?wait=30s&index=" + index, keep: true})
+		if err != nil || want.Match(reply.body) {
+			return err
+		}
+		index = reply.index
+	}
+	return fmt.Errorf("%s does not match %s", path, want)
 }
 
-// strictConfig returns the configuration of a server or a client that is strict in everything, with the certificates of prepare. It is
-// valid for Lictor, and for Consul 1.7 and later.
-func strictConfig(kind, name, ip, dataDir, key string) map[string]any {
-	return map[string]any{
-		"node_name": name, "server": kind == "server", "data_dir": dataDir, "bind_addr": ip, "client_addr": ip,
-		"encrypt": key, "verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true,
-		"ca_file": "consul-agent-ca.pem", "cert_file": "consul-" + kind + "-dc1-0.pem", "key_file": "consul-" + kind + "-dc1-0-key.pem",
-		"limits": map[string]any{"http_max_conns_per_client": 10000}, "disable_update_check": true,
-	}
+// ttlPass has a new output each time. Lictor skips the disk for an equal report in the same second, and real ones are seconds apart.
+func ttlPass(c *cluster, i int) error {
+	return c.send(put(fmt.Sprintf("/v1/agent/check/pass/service:local-%d?note=%d", i%c.size, 1e6+i), nil))
 }
 
-// start starts an agent and returns it with the milliseconds until its API
-// answered; a server's, until it has taken a write.
-func start(dir, bin, kind, ip, key string) (*launch.Process, float64, error) {
-	conf := strictConfig(kind, kind, ip, filepath.Join(dir, kind), key)
-	conf["retry_join"], conf["bootstrap"] = []string{serverIP}, kind == "server"
-	var log bytes.Buffer
-	begin := time.Now()
-	cmd, err := launch.Agent{Program: bin, Dir: dir, ConfigFile: filepath.Join(dir, kind+".json"), Config: conf, Output: &log}.Start()
-	if err != nil {
-		return nil, 0, err
-	}
-	const patience = 10 * time.Second
-	for time.Since(begin) < patience {
-		method, path := "GET", "/v1/agent/version"
-		if kind == "server" {
-			method, path = "PUT", "/v1/kv/ready"
-		}
-		if _, err := ask(method, "http://"+ip+":8500"+path, ""); err == nil {
-			return cmd, float64(time.Since(begin).Microseconds()) / 1e3, nil
-		}
-		time.Sleep(time.Millisecond) // real time: the resolution of the measurement
-	}
-	cmd.Kill()
-	return nil, 0, fmt.Errorf("the %s's API did not answer:\n%s", kind, log.String())
+// giveOutputs gives each check its first output, which goes to the servers at once. Later ones wait.
+func giveOutputs(c *cluster) error {
+	err := inParallel(c.size, loaders, func(i int) error { return ttlPass(c, c.size*loaded+i) })
+	time.Sleep(3 * time.Second) // real time: the agent sends the outputs
+	return err
 }
 
-// settled is the resident memory once it has stopped growing: the same within
-// one percent for five seconds.
-func settled(pid int) (float64, error) {
-	const window, attempts = 5, 60
-	var last []float64
-	for range attempts {
-		time.Sleep(time.Second) // real time: the interval between samples
-		v, err := resident(pid)
-		if err != nil {
-			return 0, err
-		}
-		last = append(last, v)
-		if n := len(last); n >= window && slices.Max(last[n-window:]) < 1.01*slices.Min(last[n-window:]) {
-			return v, nil
-		}
-	}
-	return last[len(last)-1], nil
+func ttlFlip(c *cluster, i int) error {
+	status := []string{"passing", "warning"}[i%2]
+	change := put("/v1/agent/check/update/service:local-1", object{"Status": status})
+	return c.inCatalog(change, "/v1/health/checks/local-1", regexp.MustCompile(status))
 }
 
-func resident(pid int) (float64, error) { return memoryField(pid, "VmRSS") }
+func registerAndDeregister(c *cluster, _ int) error {
+	const path = "/v1/health/checks/local-new"
+	register := put("/v1/agent/service/register", object{"Name": "local-new", "Check": ttlCheck(c)})
+	if err := c.inCatalog(register, path, regexp.MustCompile("local-new")); err != nil {
+		return err
+	}
+	return c.inCatalog(put("/v1/agent/service/deregister/local-new", nil), path, regexp.MustCompile(`^\[\]`))
+}
 
-// anonymous returns the resident memory without the pages of the program and of other files, which the kernel can drop at any time.
-func anonymous(pid int) (float64, error) { return memoryField(pid, "RssAnon") }
+func fireEvent(c *cluster, _ int) error {
+	c.events++
+	return c.send(put("/v1/event/fire/deploy", value))
+}
 
-func memoryField(pid int, name string) (float64, error) {
-	size, err := launch.Memory(pid, name)
-	return float64(size), err
+// fireEvents fills the client's list of events. Gossip brings them to the client, which takes seconds in Consul.
+func fireEvents(c *cluster) error {
+	const listed = 256 // the most that an agent keeps
+	if err := inParallel(20, 1, func(i int) error { return fireEvent(c, i) }); err != nil {
+		return err
+	}
+	return c.eventually("the events", func() error { return c.expectItems("/v1/event/list", min(c.events, listed)) })
 }

@@ -2,15 +2,13 @@ package main
 
 import (
 	"bytes"
+	"crypto/rand"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
-	"net"
-	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,382 +16,242 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lictor/test/harness"
 	"lictor/test/harness/launch"
 )
 
-// What a request costs a whole cluster: three servers and a client agent, strict
-// in everything and durable, each a process of its own. The cost is the CPU time
-// of all of them together while clients of this process ask; the floor is the
-// CPU time of one more process, whose net/http handler writes the same bytes to
-// the same clients.
+// object is a JSON object.
+type object = map[string]any
 
-// Addresses of the cluster; the ports are the defaults.
-var serverIPs = []string{"127.91.8.1", "127.91.8.2", "127.91.8.3"}
-
-const (
-	agentIP   = "127.91.8.4"
-	floorAddr = "127.91.8.9:8500"
-)
-
-// concurrent is how many clients ask at the same time, and span for how long.
-const (
-	concurrent = 64
-	span       = 2 * time.Second
-)
-
-// work is one kind of request.
-type work struct {
-	what   string
-	at     func(c *cluster) string // host of the URL
-	method string
-	path   string
-	body   string
-	aim    float64
-}
-
-func leaderOf(c *cluster) string   { return c.leader }
-func followerOf(c *cluster) string { return c.follower }
-func clientOf(c *cluster) string   { return c.client }
-
-var works = []work{
-	{"KV get at the leader", leaderOf, "GET", "/v1/kv/bench", "", 1.6},
-	{"KV get, stale, at a follower", followerOf, "GET", "/v1/kv/bench?stale", "", 1.8},
-	{"KV get through a client agent", clientOf, "GET", "/v1/kv/bench", "", 5},
-	{"KV get, consistent, at the leader", leaderOf, "GET", "/v1/kv/bench?consistent", "", 3.5},
-	{"KV put at the leader", leaderOf, "PUT", "/v1/kv/bench-put", strings.Repeat("v", 100), 8},
-	{"KV put through a client agent", clientOf, "PUT", "/v1/kv/bench-put", strings.Repeat("v", 100), 11},
-	{"health of 50 instances, stale, at a server", followerOf, "GET", "/v1/health/service/bench?stale", "", 15},
-	{"health of 50 instances through a client agent", clientOf, "GET", "/v1/health/service/bench?stale", "", 30},
-}
-
-// cluster is the processes of a run.
+// A cluster is the agents of one program in one scene, on the addresses 127.0.network.x.
 type cluster struct {
-	agents           []*launch.Process
-	ips              []string // of agents
-	leader, follower string   // addresses
-	client           string
+	program string
+	isPeer  bool
+	network int
+	size    int    // of the scene
+	servers int    // of the scene
+	config  object // of the scene
+
+	dir       string
+	agents    []*agent // the leader first, the client last
+	gossipKey string
+	ca        *harness.CA
+	callers   callers
+	standIns  standIns
+	watchers  *watchers
+	ids       sync.Map // what the agents have generated, by names that the rows choose
+	hasTokens bool     // see loadTokens
+	events    int      // that were fired
+	nextOp    int
+
+	commandCPU  atomic.Int64 // nanoseconds
+	received    atomic.Int64 // bytes of answers
+	lastAnswer  atomic.Pointer[[]byte]
+	keepAnswers atomic.Bool // lastAnswer is a whole answer, and not only its start
 }
 
-// requests measures every kind of work.
-func requests(c *cluster) (rows []row, err error) {
-	for _, w := range works {
-		body, err := ask(w.method, "http://"+w.at(c)+":8500"+w.path, w.body)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", w.what, err)
-		}
-		floor, err := startFloor(body)
-		if err != nil {
-			return nil, err
-		}
-		var values, floors, ratios []float64
-		for range rounds {
-			v, err := cost(w, w.at(c)+":8500", c.agents)
-			if err == nil {
-				var f float64
-				if f, err = cost(w, floorAddr, []*launch.Process{floor}); err == nil {
-					values, floors, ratios = append(values, v), append(floors, f), append(ratios, v/f)
-				}
-			}
-			if err != nil {
-				floor.Kill()
-				return nil, fmt.Errorf("%s: %w", w.what, err)
-			}
-		}
-		floor.Kill()
-		rows = append(rows, row{w.what + "; floor: a net/http handler that writes the same bytes (CPU of all agents)", "µs",
-			median(values), median(floors), median(ratios), w.aim})
+type agent struct {
+	name, addr, dir string
+	process         *launch.Process // nil while the agent is down
+	earlierCPU      time.Duration
+	idle            float64 // share of a processor
+}
+
+func (c *cluster) server() *agent   { return c.agents[0] }
+func (c *cluster) follower() *agent { return c.agents[1] }
+func (c *cluster) client() *agent   { return c.agents[len(c.agents)-1] }
+
+func (c *cluster) remember(name any, id string) { c.ids.Store(name, id) }
+
+func (c *cluster) recall(name any) string {
+	id, _ := c.ids.Load(name)
+	s, _ := id.(string)
+	return s
+}
+
+// prepare creates all that a cluster needs before its first agent.
+func (c *cluster) prepare() (err error) {
+	if c.dir, err = os.MkdirTemp("", "bench-"); err != nil {
+		return err
 	}
-	return rows, nil
-}
-
-// withCluster measures in a new cluster that is filled with data.
-func withCluster(measure func(*cluster) ([]row, error)) measurement {
-	return func(dir, bin, _ string) ([]row, error) {
-		c, err := startCluster(dir, bin)
-		if err != nil {
-			return nil, err
-		}
-		defer c.stop()
-		if err := c.fill(); err != nil {
-			return nil, err
-		}
-		return measure(c)
+	if c.ca, err = harness.NewCAUntil("bench", time.Now().AddDate(5, 0, 0)); err != nil {
+		return err
 	}
+	key := make([]byte, 32)
+	rand.Read(key)
+	c.gossipKey, c.callers = base64.StdEncoding.EncodeToString(key), newCallers(c.ca.PEM)
+	return c.standIns.start()
 }
 
-// startCluster starts the servers and the client and waits for a leader.
-func startCluster(dir, bin string) (*cluster, error) {
-	key, err := exec.Command(bin, "keygen").Output()
+// startProduction starts the servers and one client agent, with a gossip key, TLS, access control and metrics.
+func (c *cluster) startProduction() error {
+	for i := range c.servers {
+		if err := c.addProduction(fmt.Sprint("server-", i), "server"); err != nil {
+			return err
+		}
+	}
+	err := c.eventually("a leader", func() error {
+		return c.send(manage(request{agent: c.server(), method: "PUT", path: "/v1/kv/app/ready"}))
+	})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return layout{
-		dir: dir, bin: bin, key: strings.TrimSpace(string(key)), servers: serverIPs, client: agentIP,
-		clientConfig: map[string]any{"dns_config": map[string]any{"use_cache": true}},
-	}.start()
+	var leader string
+	if err := c.decode(request{agent: c.server(), path: "/v1/status/leader"}, &leader); err != nil {
+		return err
+	}
+	for i, a := range c.agents {
+		if strings.HasPrefix(leader, a.addr+":") {
+			c.agents[0], c.agents[i] = a, c.agents[0]
+		}
+	}
+	err = c.eventually("access control", func() error { // Consul 1.7 starts in a legacy mode
+		return c.send(manage(request{path: "/v1/acl/policies"}))
+	})
+	if err != nil {
+		return err
+	}
+	if err := c.createTokens(); err != nil {
+		return err
+	}
+	if err := c.addProduction("client", "client"); err != nil {
+		return err
+	}
+	return c.eventually("the client in the catalog", func() error { return c.expectItems("/v1/health/node/client", 1) })
 }
 
-// layout describes a cluster. Its configuration is valid for Lictor, and for Consul 1.7 and later.
-type layout struct {
-	dir          string   // has the certificates, and gets a folder for the cluster
-	bin, key     string   // the program and the gossip key
-	servers      []string // addresses
-	client       string
-	clientConfig map[string]any // further keys for the client agent
-	flags        []string       // further flags for all agents
+// addProduction adds a server or a client. Its settings have the old spellings, which Consul 1.7 knows too.
+func (c *cluster) addProduction(name, role string) error {
+	cert, err := c.ca.Issue(time.Now().AddDate(1, 0, 0), role+".dc1.consul", "localhost")
+	if err != nil {
+		return err
+	}
+	tokens := object{"agent": agentToken, "default": dnsToken}
+	config := object{
+		"encrypt": c.gossipKey, "recursors": []string{c.standIns.recursor.LocalAddr().String()},
+		"verify_outgoing": true, "verify_incoming_rpc": true, "verify_server_hostname": true,
+		"ports":     object{"https": 8501},
+		"limits":    object{"http_max_conns_per_client": 10000},
+		"telemetry": object{"prometheus_retention_time": "10m", "disable_hostname": true},
+		"acl":       object{"enabled": true, "default_policy": "deny", "tokens": tokens},
+	}
+	for key, text := range map[string][]byte{"ca_file": c.ca.PEM, "cert_file": cert.CertPEM, "key_file": cert.KeyPEM} {
+		file := filepath.Join(c.dir, name+"."+key+".pem")
+		if err := os.WriteFile(file, text, 0o600); err != nil {
+			return err
+		}
+		config[key] = file
+	}
+	if role == "server" {
+		config["server"], config["bootstrap_expect"], tokens["master"] = true, c.servers, managementToken
+		config["performance"] = object{"raft_multiplier": 1} // the programs have different defaults
+	}
+	return c.add(name, config)
 }
 
-// start starts all agents, and waits until the client agent knows the leader.
-func (l layout) start() (*cluster, error) {
-	folder, err := os.MkdirTemp(l.dir, "cluster")
-	if err != nil {
-		return nil, err
+// add starts an agent, which joins the first one.
+func (c *cluster) add(name string, own object) error {
+	a := &agent{name: name, addr: fmt.Sprintf("127.0.%d.%d", c.network, 10+len(c.agents)), dir: filepath.Join(c.dir, name)}
+	c.agents = append(c.agents, a)
+	config := object{
+		"node_name": name, "data_dir": filepath.Join(a.dir, "data"), "bind_addr": a.addr, "client_addr": a.addr,
+		"retry_join": []string{c.agents[0].addr}, "retry_interval": "1s", "disable_update_check": true, "enable_debug": true,
 	}
-	logFile, err := os.Create(filepath.Join(folder, "log"))
+	maps.Copy(config, own)
+	maps.Copy(config, c.config)
+	if err := errors.Join(os.MkdirAll(filepath.Join(a.dir, "config"), 0o700), a.configure("agent", config)); err != nil {
+		return err
+	}
+	return c.launch(a)
+}
+
+func (a *agent) configure(name string, config object) error {
+	return os.WriteFile(filepath.Join(a.dir, "config", name+".json"), toJSON(config), 0o600)
+}
+
+func (c *cluster) launch(a *agent) error {
+	logFile, err := os.OpenFile(filepath.Join(a.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer logFile.Close()
-	c := &cluster{client: l.client}
-	abort := func(cause error) error {
-		c.stop()
-		logged, _ := os.ReadFile(logFile.Name())
-		return fmt.Errorf("start a cluster of %s: %w\n%s", l.bin, cause, logged)
-	}
-	for i, ip := range append(slices.Clone(l.servers), l.client) {
-		name := fmt.Sprintf("server%d", i+1)
-		if ip == l.client {
-			name = "agent1"
-		}
-		cmd, err := l.startAgent(folder, name, ip, logFile)
-		if err != nil {
-			return nil, abort(err)
-		}
-		c.agents, c.ips = append(c.agents, cmd), append(c.ips, ip)
-		err = within(time.Minute, func() error { // so that the next agent joins with its first attempt
-			_, err := ask("GET", "http://"+ip+":8500/v1/agent/members", "")
-			return err
-		})
-		if err != nil {
-			return nil, abort(err)
-		}
-	}
-	err = within(time.Minute, func() (err error) {
-		c.leader, err = c.currentLeader()
-		return err
-	})
-	if err != nil {
-		return nil, abort(err)
-	}
-	for _, ip := range l.servers {
-		if ip != c.leader {
-			c.follower = ip
-		}
-	}
-	return c, nil
+	a.process, err = launch.Agent{Program: c.program, Dir: a.dir, ConfigDir: filepath.Join(a.dir, "config"), Output: logFile}.Start()
+	return err
 }
 
-func (l layout) startAgent(folder, name, ip string, logFile *os.File) (*launch.Process, error) {
-	kind, ownKeys := "server", map[string]any{"bootstrap_expect": len(l.servers)}
-	if ip == l.client {
-		kind, ownKeys = "client", l.clientConfig
+func (a *agent) kill() {
+	if a.process != nil {
+		a.earlierCPU = a.cpu()
+		a.process.Kill()
+		a.process = nil
 	}
-	conf := strictConfig(kind, name, ip, filepath.Join(folder, name), l.key)
-	conf["retry_join"], conf["log_level"] = l.servers, "WARN"
-	maps.Copy(conf, ownKeys)
-	return launch.Agent{
-		Program: l.bin, Dir: l.dir, ConfigFile: filepath.Join(folder, name+".json"), Config: conf, Flags: l.flags, Output: logFile,
-	}.Start()
 }
-
-// currentLeader asks the client agent for the leader's address.
-func (c *cluster) currentLeader() (string, error) {
-	b, err := ask("GET", "http://"+c.client+":8500/v1/status/leader", "")
-	if err != nil {
-		return "", err
-	}
-	var addr string
-	if err := json.Unmarshal(b, &addr); err != nil {
-		return "", err
-	}
-	if addr == "" {
-		return "", errors.New("the cluster has no leader")
-	}
-	ip, _, err := net.SplitHostPort(addr)
-	return ip, err
-}
-
-// process is the agent of an address.
-func (c *cluster) process(ip string) *launch.Process { return c.agents[slices.Index(c.ips, ip)] }
 
 func (c *cluster) stop() {
+	c.watchers.stop()
 	for _, a := range c.agents {
-		a.Kill()
+		a.kill()
 	}
+	c.standIns.stop()
+	os.RemoveAll(c.dir)
 }
 
-// fill registers what is asked for and waits until the follower has it.
-func (c *cluster) fill() error {
-	if _, err := ask("PUT", "http://"+c.leader+":8500/v1/kv/bench", strings.Repeat("v", 100)); err != nil {
-		return err
+// lastLogLines returns the ends of the logs of the first agents.
+func (c *cluster) lastLogLines() string {
+	const agents, linesOfEach = 4, 8
+	var b strings.Builder
+	for _, a := range c.agents[:min(agents, len(c.agents))] {
+		text, _ := os.ReadFile(filepath.Join(a.dir, "log")) // an agent that has not started has none
+		lines := slices.Collect(bytes.Lines(text))
+		for _, line := range lines[max(len(lines)-linesOfEach, 0):] {
+			fmt.Fprintf(&b, "\t%s: %s", a.name, line)
+		}
 	}
-	for i := range 50 {
-		node := fmt.Sprintf("bench-%d", i)
-		b, err := json.Marshal(map[string]any{
-			"Node": node, "Address": fmt.Sprintf("10.0.0.%d", i+1),
-			"Service": map[string]any{"ID": "bench", "Service": "bench", "Port": 80, "Tags": []string{"v1"}},
-			"Checks": []any{
-				map[string]any{"Node": node, "CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "passing"},
-				map[string]any{"Node": node, "CheckID": "bench", "Name": "bench", "Status": "passing", "ServiceID": "bench"},
-			},
-		})
-		if err != nil {
+	return b.String()
+}
+
+// toJSON encodes one of this program's own values, which cannot fail.
+func toJSON(v any) []byte {
+	b, err := json.Marshal(v)
+	if err != nil {
+		panic(err)
+	}
+	return b
+}
+
+// eventually repeats try until it succeeds. It asks rarely, because the answers cost the agents time.
+func (c *cluster) eventually(what string, try func() error) error {
+	for end := time.Now().Add(patience); ; time.Sleep(300 * time.Millisecond) {
+		err := try()
+		if err == nil {
+			return nil
+		}
+		if time.Now().After(end) {
+			return fmt.Errorf("waiting for %s: %w", what, err)
+		}
+		if err := c.checkProcesses(); err != nil {
 			return err
 		}
-		if _, err := ask("PUT", "http://"+c.leader+":8500/v1/catalog/register", string(b)); err != nil {
-			return err
+	}
+}
+
+// checkProcesses fails if an agent has exited by itself. An agent of the peer is started again instead, because a client of Consul 1.7
+// often panics at its start on a busy machine.
+func (c *cluster) checkProcesses() error {
+	for _, a := range c.agents {
+		if a.process == nil {
+			continue
 		}
-	}
-	return within(time.Minute, func() error {
-		b, err := ask("GET", "http://"+c.follower+":8500/v1/health/service/bench?stale", "")
-		if err != nil || bytes.Count(b, []byte(`"ServiceID":"bench"`)) != 50 {
-			return errors.New("the follower did not get the services")
+		select {
+		case <-a.process.Done:
+			if !c.isPeer {
+				return fmt.Errorf("%s has exited", a.name)
+			}
+			if err := c.launch(a); err != nil {
+				return err
+			}
+		default:
 		}
-		return nil
-	})
-}
-
-func ask(method, url, body string) ([]byte, error) {
-	return askWith(http.DefaultClient, method, url, body)
-}
-
-func askWith(client *http.Client, method, url, body string) ([]byte, error) {
-	req, err := http.NewRequest(method, url, strings.NewReader(body))
-	if err != nil {
-		return nil, err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	if err == nil && resp.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s: %s: %s", url, resp.Status, b)
-	}
-	return b, err
-}
-
-// startFloor starts this program again as a server that answers with body.
-func startFloor(body []byte) (*launch.Process, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return nil, err
-	}
-	floor := exec.Command(self, "floor")
-	floor.Stdin = bytes.NewReader(body)
-	cmd, err := launch.Start(floor)
-	if err != nil {
-		return nil, err
-	}
-	if err := within(10*time.Second, func() error { _, err := ask("GET", "http://"+floorAddr, ""); return err }); err != nil {
-		cmd.Kill()
-		return nil, fmt.Errorf("the floor's server does not answer: %w", err)
-	}
-	return cmd, nil
-}
-
-// serveFloor is what startFloor starts.
-func serveFloor() error {
-	body, err := io.ReadAll(os.Stdin)
-	if err != nil {
-		return err
-	}
-	return http.ListenAndServe(floorAddr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		io.Copy(io.Discard, r.Body)
-		w.Header().Set("Content-Type", "application/json")
-		w.Write(body)
-	}))
-}
-
-// cost is the CPU time in µs that the processes take for one request.
-func cost(w work, addr string, processes []*launch.Process) (float64, error) {
-	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: concurrent}}
-	defer client.CloseIdleConnections()
-	var n atomic.Int64
-	var failed atomic.Pointer[error]
-	run := func(d time.Duration) {
-		var wg sync.WaitGroup
-		end := time.Now().Add(d)
-		for range concurrent {
-			wg.Go(func() {
-				for time.Now().Before(end) && failed.Load() == nil {
-					if err := once(client, w, addr); err != nil {
-						failed.CompareAndSwap(nil, &err)
-					}
-					n.Add(1)
-				}
-			})
-		}
-		wg.Wait()
-	}
-	run(span / 4) // connections are open, caches warm
-	n.Store(0)
-	before, err := cpu(processes)
-	if err != nil {
-		return 0, err
-	}
-	run(span)
-	after, err := cpu(processes)
-	if e := failed.Load(); e != nil {
-		err = *e
-	}
-	if err != nil {
-		return 0, err
-	}
-	return float64((after - before).Microseconds()) / float64(n.Load()), nil
-}
-
-func once(client *http.Client, w work, addr string) error {
-	req, err := http.NewRequest(w.method, "http://"+addr+w.path, strings.NewReader(w.body))
-	if err != nil {
-		return err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-		return err
-	}
-	if resp.StatusCode != http.StatusOK {
-		return errors.New(resp.Status)
 	}
 	return nil
-}
-
-// cpu returns the time for which the threads of processes have run. /proc/PID/stat counts in steps of 10 ms, which is too coarse for an
-// idle agent.
-func cpu(processes []*launch.Process) (time.Duration, error) {
-	var sum time.Duration
-	for _, p := range processes {
-		pattern := fmt.Sprintf("/proc/%d/task/*/schedstat", p.Pid)
-		threads, _ := filepath.Glob(pattern)
-		if len(threads) == 0 {
-			return 0, fmt.Errorf("there is no %s", pattern)
-		}
-		for _, file := range threads {
-			b, err := os.ReadFile(file)
-			if err != nil {
-				return 0, err
-			}
-			var ran time.Duration
-			if _, err := fmt.Sscan(string(b), &ran); err != nil {
-				return 0, fmt.Errorf("%s: %w", file, err)
-			}
-			sum += ran
-		}
-	}
-	return sum, nil
 }

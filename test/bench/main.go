@@ -1,168 +1,157 @@
-// Command bench measures the figures of README.md and docs/benchmarks.md, and prints a table:
-// each figure beside the floor that was measured in the same run. Run it with
-// make bench, on Linux. Its arguments select parts of the table.
+// Command bench measures what operations cost in processor time and memory, for Lictor and for a peer: a release of Consul, or another
+// build of Lictor. docs/benchmarks.md has the method and the results.
 //
-// The costs of calls come from the Go benchmarks beside the code, as CPU time
-// of the process per operation; the costs of requests, memory, size and start are
-// those of the stripped binary, run as whole agents.
+//	bench -bin PROGRAM [-peer PROGRAM] [-rows REGEXP]   measures the table
+//	bench -bin PROGRAM [-peer PROGRAM] -extra           measures the rows of extra.go, which are no part of the table
+//	bench -print FILE...                                prints the table of earlier runs; a later result replaces an earlier one
+//	bench -list                                         prints the names of the rows: SCENE/SIZE/OPERATION
 //
-// With the argument peer, it compares Lictor with the program that LICTOR_BENCH_PEER names.
+// A run writes one line of JSON for each row to the standard output, and ends with the table and its summary on the standard error.
+// It fails if the program of -bin fails in a row, or if a cluster cannot be set up. It never fails because of a figure.
+//
+// All agents run in namespaces of their own, which needs Linux, unshare and ip, but no root.
 package main
 
 import (
+	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
+	"log"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
 	"slices"
-	"strconv"
-	"strings"
+	"time"
 )
 
-// A measurement returns rows of the table. It gets a folder with certificates, the program, and a gossip key.
-type measurement func(dir, bin, key string) ([]row, error)
-
-type part struct {
-	name    string
-	measure measurement
-}
-
-// parts are the whole table, in its order.
-var parts = []part{
-	{"calls", withoutAgents(calls)},
-	{"fastpaths", withoutAgents(fastPaths)},
-	{"loading", withoutAgents(loading)},
-	{"requests", withCluster(requests)},
-	{"dns", withCluster(dnsRows)},
-	{"starts", starts},
-	{"waiting", waiting},
-	{"watchers", manyWatchers},
-	{"lookups", lookups},
-	{"reads", reads},
-	{"writing", writing},
-	{"joining", joining},
-	{"changing", changing},
-	{"access", accessing},
-	{"audit", auditing},
-	{"areas", linked},
-	{"services", serviceGrowth},
-	{"data", dataRows},
-	{"failover", failover},
-}
-
-func withoutAgents(measure func() ([]row, error)) measurement {
-	return func(_, _, _ string) ([]row, error) { return measure() }
-}
+var (
+	bin          = flag.String("bin", "", "the program to measure")
+	peer         = flag.String("peer", "", "a program to compare it with")
+	rowPattern   = flag.String("rows", "", "measure only the rows whose names match this regular expression")
+	extra        = flag.Bool("extra", false, "measure the extra rows instead of the table")
+	onlySize     = flag.Int("size", 0, "measure each scene at this size, instead of its own sizes; at least 10")
+	short        = flag.Bool("short", false, "only try the rows: each scene at its smallest size, and too briefly for good figures")
+	budget       = flag.Duration("cpu", 60*time.Millisecond, "processor time for one round of a row, for the costlier program")
+	rounds       = flag.Int("rounds", 3, "rounds of each row; the result is their median")
+	cheapCallers = flag.Int("callers", 4, "concurrent callers of cheap operations")
+	profileDir   = flag.String("profile", "", "also write profiles of the agents of -bin, for each row, to this folder")
+	profileTime  = flag.Duration("profile-time", 10*time.Second, "the length of a CPU profile")
+	printOnly    = flag.Bool("print", false, "print the table for the files of results that follow")
+	listOnly     = flag.Bool("list", false, "list the rows")
+)
 
 func main() {
-	if err := run(os.Args[1:]); err != nil {
-		fmt.Fprintln(os.Stderr, "bench:", err)
-		os.Exit(1)
+	flag.Parse()
+	if err := run(); err != nil {
+		log.Fatal(err)
 	}
 }
 
-func run(args []string) error {
-	if len(args) == 0 {
-		return printTable(parts)
-	}
-	switch args[0] {
-	case "floor":
-		return serveFloor()
-	case "dnsfloor":
-		return serveDNSFloor()
-	case "dnsbursts":
-		return sendBursts(os.Stdout, args[len(args)-1])
-	case "peer":
-		return comparePeer(args[1:])
-	case "soak":
-		names := int64(soakNames)
-		if len(args) > 1 {
-			var err error
-			if names, err = strconv.ParseInt(args[1], 10, 64); err != nil {
-				return err
-			}
+func run() error {
+	if *printOnly {
+		results, err := readResults(flag.Args())
+		if err == nil {
+			printReport(os.Stdout, results)
 		}
-		return printTable([]part{{"soak", soak(names)}})
+		return err
 	}
-	selected, err := partsNamed(args)
+	switch {
+	case flag.NArg() > 0:
+		return fmt.Errorf("unexpected argument %q: select rows with -rows", flag.Arg(0))
+	case *rounds < 1 || *cheapCallers < 1 || *onlySize != 0 && *onlySize < 10:
+		return errors.New("-rounds and -callers must be at least 1, and -size at least 10")
+	case *short:
+		*rounds, *budget = 1, time.Millisecond
+	}
+	selected, err := selectScenes()
 	if err != nil {
 		return err
 	}
-	return printTable(selected)
+	if *listOnly {
+		for _, s := range selected {
+			for _, r := range s.rows {
+				fmt.Println(s.newResult(r).name())
+			}
+		}
+		return nil
+	}
+	programs, err := findPrograms()
+	if err != nil {
+		return err
+	}
+	return isolate(func() error { return measureAll(selected, programs) })
 }
 
-func partsNamed(names []string) ([]part, error) {
-	var known []string
-	for _, p := range parts {
-		known = append(known, p.name)
+// selectScenes returns each scene once for each of its sizes, with the rows that the flags select.
+func selectScenes() (selected []sizedScene, err error) {
+	pattern, err := regexp.Compile(*rowPattern)
+	if err != nil {
+		return nil, fmt.Errorf("-rows: %w", err)
 	}
-	var selected []part
-	for _, name := range names {
-		i := slices.Index(known, name)
-		if i < 0 {
-			return nil, fmt.Errorf("there is no part %q. The parts are: %s", name, strings.Join(known, ", "))
+	scenes := table
+	if *extra {
+		scenes = extraScenes
+	}
+	for _, s := range scenes {
+		sizes := s.sizes
+		if *onlySize != 0 {
+			sizes = []int{*onlySize}
+		} else if *short {
+			sizes = sizes[:1]
 		}
-		selected = append(selected, parts[i])
+		for i, size := range sizes {
+			sized := sizedScene{s, size}
+			sized.rows = slices.DeleteFunc(slices.Clone(s.rows), func(r row) bool {
+				return r.smallOnly && i > 0 || !pattern.MatchString(sized.newResult(r).name())
+			})
+			if len(sized.rows) > 0 {
+				selected = append(selected, sized)
+			}
+		}
+	}
+	if len(selected) == 0 {
+		return nil, fmt.Errorf("no row matches %q: -list prints their names", pattern)
 	}
 	return selected, nil
 }
 
-// printTable prints the rows of each part as soon as it is measured. A part that fails does not stop the others.
-func printTable(parts []part) error {
-	dir, bin, err := build()
-	if dir != "" {
-		defer os.RemoveAll(dir)
+// findPrograms returns the absolute paths of -bin and -peer, because agents and commands run in other folders.
+func findPrograms() (paths []string, err error) {
+	if *bin == "" {
+		return nil, errors.New("name the program to measure: -bin bin/lictor")
 	}
-	if err != nil {
-		return err
-	}
-	fmt.Println("| what | measured | floor | ratio | aim |")
-	fmt.Println("| --- | --- | --- | --- | --- |")
-	var failures []error
-	for _, p := range parts {
-		rows, err := p.run(bin)
-		for _, r := range rows {
-			printRow(r)
+	for _, name := range []string{*bin, *peer} {
+		if name == "" {
+			continue
+		}
+		path, err := exec.LookPath(name)
+		if err == nil {
+			path, err = filepath.Abs(path)
 		}
 		if err != nil {
-			failures = append(failures, fmt.Errorf("%s: %w", p.name, err))
+			return nil, err
+		}
+		paths = append(paths, path)
+	}
+	return paths, nil
+}
+
+// measureAll goes on after a failure.
+func measureAll(selected []sizedScene, programs []string) error {
+	var results []result
+	var failures []error
+	out := json.NewEncoder(os.Stdout)
+	for _, s := range selected {
+		err := s.run(programs, func(r result) {
+			results, failures = append(results, r), append(failures, out.Encode(r), r.failure())
+		})
+		if err != nil {
+			log.Printf("%s/%d: %v", s.name, s.size, err)
+			failures = append(failures, fmt.Errorf("%s/%d could not be set up", s.name, s.size))
 		}
 	}
+	printReport(os.Stderr, results)
 	return errors.Join(failures...)
-}
-
-// run measures the part in a folder of its own, so that it never finds the data of another.
-func (p part) run(bin string) ([]row, error) {
-	dir, err := os.MkdirTemp("", "lictor-bench-")
-	if err != nil {
-		return nil, err
-	}
-	defer os.RemoveAll(dir)
-	key, err := prepare(dir, bin)
-	if err != nil {
-		return nil, err
-	}
-	return p.measure(dir, bin, key)
-}
-
-// row is one line of the table.
-type row struct {
-	what, unit   string
-	value, floor float64
-	ratio        float64 // 0: an aim that stands for itself
-	aim          float64 // a ratio where there is a floor, else a bound
-}
-
-func printRow(r row) {
-	floor, ratio, aim := "-", "-", fmt.Sprintf("at most %.4g %s", r.aim, r.unit)
-	if r.ratio > 0 {
-		floor = fmt.Sprintf("%.4g %s", r.floor, r.unit)
-		ratio = fmt.Sprintf("%.2f", r.ratio)
-		aim = fmt.Sprintf("at most %.4g x", r.aim)
-	}
-	fmt.Printf("| %s | %.4g %s | %s | %s | %s |\n", r.what, r.value, r.unit, floor, ratio, aim)
-}
-
-func median(v []float64) float64 {
-	slices.Sort(v)
-	return v[len(v)/2]
 }

@@ -1,142 +1,168 @@
 package main
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"net"
-	"os"
-	"path/filepath"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"lictor/test/harness/launch"
 )
 
-// The service that the callers wait for has watchedInstances instances. It changes watchedChanges times, once in changeInterval
-// if the writes are fast enough.
-const (
-	watchedInstances = 100
-	watchedChanges   = 100
-	changeInterval   = 20 * time.Millisecond
+var keyWatchersScene = scene{name: "key-watchers", sizes: []int{10, 2000}, load: loadWatchedKeys, rows: []row{
+	unwatched("of keys: put of another", ownKeys, writeOther),
+	serverMemory.after(ownKeys.start),
+	clientMemory.after(ownKeys.start),
+	unwatched("of keys: put, delete of another", ownKeys, inTurn(writeNew, deleteNew)),
+	unwatched("of keys: token create, delete", ownKeys, tokenComesAndGoes),
+	unwatched("of keys: update of another policy", ownKeys, updatePolicy("dns")),
+	unwatched("of keys: update of their policy", ownKeys, updatePolicy("team")),
+	unwatched("of folders: put, delete of another", ownFolders, inTurn(writeNew, deleteNew)),
+	unwatched("of missing keys: put of another", missingKeys, writeOther),
+	watched("of one key: all wake", oneKey, writeWatched),
+}}
+
+var serviceWatchersScene = scene{name: "service-watchers", sizes: []int{10, 2000}, load: loadCatalog, rows: []row{
+	unwatched("of health: check of another", ownServices, flip("node-1", "web")),
+	serverMemory.after(ownServices.start),
+	clientMemory.after(ownServices.start),
+	unwatched("of health: another node comes, goes", ownServices, nodeComesAndGoes),
+	unwatched("of health: token create, delete", ownServices, tokenComesAndGoes),
+	unwatched("of health: update of their policy", ownServices, updatePolicy("team")),
+	unwatched("of catalog service: another node comes, goes", ownCatalog, nodeComesAndGoes),
+	unwatched("of nodes: another node comes, goes", ownNodes, nodeComesAndGoes),
+	watched("of one service: all wake", oneService, flip("node-1", "db")),
+}}
+
+var ownTokensScene = scene{name: "watchers-with-own-tokens", sizes: []int{10, 2000}, load: loadTokensAndCatalog, rows: []row{
+	watched("of one key: all wake", oneKey, writeWatched),
+	unwatched("of one key: token create, delete", oneKey, tokenComesAndGoes),
+	watched("of one service: all wake", oneService, flip("node-1", "db")),
+}}
+
+func loadTokensAndCatalog(c *cluster) error { return errors.Join(loadTokens(c), loadCatalog(c)) }
+
+func loadWatchedKeys(c *cluster) error {
+	return c.transact(kvOps("set", c.size, func(i int) string { return fmt.Sprintf("app/watched/%d/key", i) }))
+}
+
+// A watch is a blocking query at the client agent. It has as many watchers as the scene's size. If the scene has loaded tokens, each
+// watcher has its own.
+type watch struct {
+	path   string // ends with ? or &. A # stands for the watcher's number.
+	status int    // 0 means 200
+	alone  bool   // one watcher
+}
+
+var (
+	oneKey      = watch{path: "/v1/kv/app/ready?"}
+	ownKeys     = watch{path: "/v1/kv/app/watched/#/key?"}
+	ownFolders  = watch{path: "/v1/kv/app/watched/#/?recurse&"}
+	missingKeys = watch{path: "/v1/kv/app/missing/#?", status: 404}
+	oneService  = watch{path: "/v1/health/service/db?"}
+	ownServices = watch{path: "/v1/health/service/svc-#?"}
+	ownCatalog  = watch{path: "/v1/catalog/service/svc-#?"}
+	ownNodes    = watch{path: "/v1/catalog/node/node-#?"}
 )
 
-// manyWatchers measures what 50 and 500 callers cost that wait for one service which changes all the time.
-func manyWatchers(dir, bin, key string) (rows []row, err error) {
-	both, err := startPair(dir, bin, key)
-	if err != nil {
-		return nil, err
-	}
-	defer both[0].Kill()
-	defer both[1].Kill()
-	if err := registerAll("waited", watchedInstances); err != nil {
-		return nil, err
-	}
-	for _, at := range []struct{ what, ip string }{{"a server", serverIP}, {"a client agent", clientIP}} {
-		few, _, err := watchersCost(both, at.ip, 50)
-		if err != nil {
-			return nil, err
-		}
-		many, write, err := watchersCost(both, at.ip, 500)
-		if err != nil {
-			return nil, err
-		}
-		rows = append(rows,
-			row{"one of 50 changes a second that 500 callers wait for at " + at.what + "; floor: 50 callers (CPU of both agents)",
-				"ms", many, few, many / few, growthAim},
-			row{"time that the write of such a change takes (median)", "ms", write, 0, 0, 20})
-	}
-	return rows, nil
+// watchers are the running loops of a watch.
+type watchers struct {
+	watch   watch
+	count   int64
+	cancel  context.CancelFunc
+	done    sync.WaitGroup
+	answers atomic.Int64 // with a new index
+	failure atomic.Pointer[error]
 }
 
-// startPair starts a server without data and a client agent. The caller stops both.
-func startPair(dir, bin, key string) ([]*launch.Process, error) {
-	for _, kind := range []string{"server", "client"} { // what other rows have left
-		if err := os.RemoveAll(filepath.Join(dir, kind)); err != nil {
-			return nil, err
+// start replaces the cluster's watchers with those of this watch.
+func (query watch) start(c *cluster) error {
+	if c.watchers != nil && c.watchers.watch == query {
+		return nil
+	}
+	c.watchers.stop()
+	ctx, cancel := context.WithCancel(context.Background())
+	w := &watchers{watch: query, count: int64(c.size), cancel: cancel}
+	if query.alone {
+		w.count = 1
+	}
+	c.watchers = w
+	for i := range int(w.count) {
+		r := request{path: strings.ReplaceAll(query.path, "#", strconv.Itoa(i)), status: query.status}
+		if c.hasTokens {
+			r.token = secret(loaded + i)
+		}
+		w.done.Go(func() { w.loop(ctx, c, r) })
+		if err := w.await(int64(i - 100)); err != nil { // they do not all connect at once
+			return err
 		}
 	}
-	server, _, err := start(dir, bin, "server", serverIP, key)
-	if err != nil {
-		return nil, err
-	}
-	client, _, err := start(dir, bin, "client", clientIP, key)
-	if err != nil {
-		server.Kill()
-		return nil, err
-	}
-	return []*launch.Process{server, client}, nil
+	return w.awaitParked(c, w.count)
 }
 
-// registerInstance registers an instance of a service on node i. Each version is a change.
-func registerInstance(service string, i int, version int64) error {
-	_, err := ask("PUT", "http://"+serverIP+":8500/v1/catalog/register", fmt.Sprintf(`{"Node": "%[1]s-%[2]d", "Address": "10.0.%[3]d.%[4]d",
-		"Service": {"Service": %[1]q, "Port": 80, "Tags": ["v%[5]d"], "Meta": {"version": "%[6]d"}},
-		"Check": {"Name": "alive", "Status": "passing", "ServiceID": %[1]q}}`, service, i, i/250, i%250+1, i%2, version))
+func (w *watchers) loop(ctx context.Context, c *cluster, r request) {
+	for path, index := r.path, ""; ; {
+		reply, err := c.doContext(ctx, r)
+		if err != nil {
+			w.failure.Store(&err)
+			return
+		}
+		if reply.index != index {
+			w.answers.Add(1)
+		}
+		index = reply.index
+		r.path = path + "wait=10m&index=" + index
+	}
+}
+
+func (w *watchers) await(answers int64) error {
+	for end := time.Now().Add(patience); w.answers.Load() < answers; time.Sleep(2 * time.Millisecond) {
+		if err := w.failure.Load(); err != nil {
+			return *err
+		}
+		if time.Now().After(end) {
+			return errors.New("watchers have not been answered")
+		}
+	}
+	return nil
+}
+
+// awaitParked waits for the answers, and then until the next queries block. Lictor delays those of a large group by up to a second.
+func (w *watchers) awaitParked(c *cluster, answers int64) error {
+	err := w.await(answers)
+	time.Sleep(min(time.Duration(w.count)*time.Millisecond, 1200*time.Millisecond)) // real time: that delay
+	c.settle()
 	return err
 }
 
-// registerAll registers n instances of a service.
-func registerAll(service string, n int) error {
-	errs := make([]error, concurrent)
-	var writers sync.WaitGroup
-	for w := range concurrent {
-		writers.Go(func() {
-			for i := w; i < n && errs[w] == nil; i += concurrent {
-				errs[w] = registerInstance(service, i, 0)
-			}
-		})
+func (w *watchers) stop() {
+	if w != nil {
+		w.cancel()
+		w.done.Wait()
 	}
-	writers.Wait()
-	return cmp.Or(errs...)
 }
 
-// watchersCost returns the CPU time for one change that n callers wait for at ip, and the time that its write takes, in ms.
-func watchersCost(agents []*launch.Process, ip string, n int) (cost, write float64, err error) {
-	index, err := waitedIndex()
-	if err != nil {
-		return 0, 0, err
-	}
-	var open sync.WaitGroup
-	defer open.Wait()
-	ctx, cancel := context.WithCancelCause(context.Background())
-	defer cancel(nil)
-	answered := make(chan error, n)
-	for range n {
-		conn, err := net.Dial("tcp", ip+":8500")
-		if err != nil {
-			return 0, 0, err
+// watched is a row for a change that all watchers must learn of.
+func watched(name string, query watch, change op) row {
+	return row{name: name, start: query.start, serial: true, most: 10, op: func(c *cluster, i int) error {
+		want := c.watchers.answers.Load() + c.watchers.count
+		if err := change(c, i); err != nil {
+			return err
 		}
-		open.Go(func() { waitAgain(conn, waitedPath+"?", index, answered, ctx.Done()) })
-	}
-	var answers atomic.Int64
-	open.Go(func() {
-		for {
-			select {
-			case err := <-answered:
-				if answers.Add(1); err != nil {
-					cancel(err)
-				}
-			case <-ctx.Done():
-				return
-			}
+		return c.watchers.awaitParked(c, want)
+	}}
+}
+
+// unwatched is a row for a change that concerns no watcher. Each change waits for the wake-ups that it wastes, or they would merge.
+func unwatched(name string, query watch, change op) row {
+	return row{name: name, start: query.start, serial: true, most: 15, op: func(c *cluster, i int) error {
+		err := change(c, i)
+		c.settle()
+		if failure := c.watchers.failure.Load(); failure != nil {
+			return *failure
 		}
-	})
-	before, err := quiet(agents)
-	if err != nil {
-		return 0, 0, err
-	}
-	var writes []float64
-	for range watchedChanges {
-		begin := time.Now()
-		if err := registerInstance("waited", 0, begin.UnixNano()); err != nil {
-			return 0, 0, err
-		}
-		writes = append(writes, time.Since(begin).Seconds()*1e3)
-		time.Sleep(changeInterval - time.Since(begin)) // real time: the pace of the load
-	}
-	after, err := quiet(agents)
-	fmt.Fprintf(os.Stderr, "%d callers at %s: %d answers about %d changes\n", n, ip, answers.Load(), watchedChanges)
-	return (after - before).Seconds() * 1e3 / watchedChanges, median(writes), cmp.Or(err, context.Cause(ctx))
+		return err
+	}}
 }

@@ -30,6 +30,11 @@ type CA struct {
 // NewCA makes a CA of this name.
 func NewCA(name string) (*CA, error) { return newCA(name, nil, nil) }
 
+// NewCAUntil is NewCA for a CA that expires at this time, and not in two days.
+func NewCAUntil(name string, notAfter time.Time) (*CA, error) {
+	return newCA(name, nil, func(c *x509.Certificate) { c.NotAfter = notAfter })
+}
+
 // Intermediate makes a CA that this one has signed. edit, if not nil, changes its
 // certificate before that.
 func (ca *CA) Intermediate(name string, edit func(*x509.Certificate)) (*CA, error) {

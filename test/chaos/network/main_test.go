@@ -10,7 +10,7 @@
 //	make test-network-short                a few of them
 //	make test-health                       what lictor health says of each fault, and of each working setup
 //	make good-day DURATION=30m             counts elections while nothing fails
-//	go run ./test/bench failover           measures the times
+//	make bench-faults                      measures the times
 //
 // TestFaults runs each row of faults_test.go on an encrypted cluster three times: as it is, with access control, and with a second
 // datacenter from which programs (package load) use the first. RUN=Faults/leader-frozen selects one row. All callers must have success

@@ -21,7 +21,7 @@ import (
 	"lictor/test/harness/load"
 )
 
-var measure = flag.Bool("measure", false, "run TestTimes, which prints the figures for test/bench")
+var measure = flag.Bool("measure", false, "run TestTimes, which prints how long programs wait after each fault")
 
 const (
 	// trialsAtOnce is how many clusters are measured at the same time. Most of them are starting or waiting.
@@ -86,15 +86,14 @@ var measurements = []struct {
 	{leaderKilled, 5, []figure{{"the leader's process is killed: next write", 0.5, nextWrite}}},
 }
 
-// printFigure prints a line for test/bench.
 func printFigure(what string, value float64, unit string, aim float64) {
-	fmt.Printf("figure\t%s\t%g\t%s\t%g\n", what, value, unit, aim)
+	fmt.Printf("FIGURE %s: %.4g %s (aim: at most %g)\n", what, value, unit, aim)
 }
 
 // TestTimes measures, and judges nothing. Each trial has a new cluster.
 func TestTimes(t *testing.T) {
 	if !*measure {
-		t.Skip("make bench runs it")
+		t.Skip("make bench-faults runs it")
 	}
 	needNamespaces(t)
 	idle := newCluster(t, encrypted)
