@@ -44,9 +44,9 @@ func (c *Caller) StampIn(scope Scope) uint64 {
 // RecheckEvery is the shortest pause between two lookups of a waiting caller's rights.
 const RecheckEvery = time.Second
 
-// AwaitChange calls lookup every RecheckEvery. It returns true as soon as the token is refused, or its rights have another
-// stamp. It returns false if ctx ends first.
-func AwaitChange(ctx context.Context, stamp uint64, lookup func(context.Context) (*Caller, error)) bool {
+// AwaitChange calls lookup every RecheckEvery. It returns true as soon as the token is refused, or its rights in a scope have
+// another stamp. It returns false if ctx ends first.
+func AwaitChange(ctx context.Context, stamp uint64, scope Scope, lookup func(context.Context) (*Caller, error)) bool {
 	tick := time.NewTicker(RecheckEvery)
 	defer tick.Stop()
 	for {
@@ -55,7 +55,7 @@ func AwaitChange(ctx context.Context, stamp uint64, lookup func(context.Context)
 			return false
 		case <-tick.C:
 		}
-		if c, err := lookup(ctx); Changed(stamp, nil, c, err) {
+		if c, err := lookup(ctx); Changed(stamp, scope, c, err) {
 			return true
 		}
 	}

@@ -5,9 +5,12 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
@@ -266,4 +269,34 @@ func TestListsAreFiltered(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A blocking query that this agent authorizes ends when the permissions for its answer change, and not for other rules.
+func TestEditsEndOnlyTheWaitsThatTheyConcern(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := controlled(t, 1)
+		f.addService("web-1", "web")
+		events, web := exact(acl.Event, "deploy", acl.Read), exact(acl.Service, "web", acl.Read)
+		f.holder("", events, web)
+		agent := serveRemotely(t, Config{Backend: f})
+		get := func(path string) func() string { return agent.connectWithBodies(1, false)("GET", path, nil) }
+		hash := regexp.MustCompile(`"ContentHash":"(\w+)"`).FindStringSubmatch(get("/v1/agent/service/web-1")())[1]
+		for _, step := range []struct {
+			rules       []acl.Rule
+			events, web string
+		}{
+			{[]acl.Rule{events, web, exact(acl.Key, "a", acl.Read)}, "waits", "waits"},
+			{[]acl.Rule{web}, "200", "waits"},
+			{[]acl.Rule{events}, "waits", "403"},
+		} {
+			f.holder("", events, web)
+			forEvents, forWeb := get("/v1/event/list?index=1"), get("/v1/agent/service/web-1?hash="+hash)
+			synctest.Wait()
+			f.holder("", step.rules...)
+			time.Sleep(acl.RecheckEvery)
+			if !strings.HasPrefix(forEvents(), step.events) || !strings.HasPrefix(forWeb(), step.web) {
+				t.Errorf("with %v: got %.50s and %.50s, want %s and %s", step.rules, forEvents(), forWeb(), step.events, step.web)
+			}
+		}
+	})
 }

@@ -16,6 +16,8 @@ const (
 	checkUpdatePath   = "/v1/agent/check/update/"
 	agentTokenPath    = "/v1/agent/token/"
 	leafPath          = "/v1/agent/connect/ca/leaf/"
+	agentServicePath  = "/v1/agent/service/"
+	eventListPath     = "/v1/event/list"
 
 	catalogRegisterPath     = "/v1/catalog/register"
 	catalogServicePath      = "/v1/catalog/service/"
@@ -107,7 +109,7 @@ func (a *API) table() []route {
 			doc{"", "", "`?enable=true` starts maintenance; `?reason=`"}},
 
 		{"/v1/agent/services", get, anyone, byHandler, a.local.Services, doc{"", "service:read", "this agent's services"}},
-		{"/v1/agent/service/", get, anyone, byHandler, named("service ID", a.local.Service),
+		{agentServicePath, get, anyone, byHandler, named("service ID", a.local.Service),
 			doc{"ID", "service:read", "one service; `?hash=` waits for a change"}},
 		{"/v1/agent/service/register", put, anyone, byHandler, a.local.ServiceRegister,
 			doc{"", "service:write", "adds [a service](definitions.md); `?replace-existing-checks`"}},
@@ -235,7 +237,7 @@ func (a *API) table() []route {
 		{"/v1/coordinate/update", put, anyone, byServers, a.withCoordinates(a.data.CoordinateUpdate),
 			doc{"", "node:write", "sets a coordinate"}},
 
-		{"/v1/event/list", get, anyone, byHandler, a.cluster.EventList, doc{"", "event:read", "recent events; `?name=`"}},
+		{eventListPath, get, anyone, byHandler, a.cluster.EventList, doc{"", "event:read", "recent events; `?name=`"}},
 		{"/v1/event/fire/", put, anyone, byHandler, named("name", a.cluster.EventFire), doc{"NAME", "event:write", "sends an event"}},
 		{"/v1/status/leader", get, anyone, noRightNeeded, a.cluster.StatusLeader, doc{"", "", "server addresses"}},
 		{"/v1/status/peers", get, anyone, noRightNeeded, a.cluster.StatusPeers, doc{"", "", asAbove}},

@@ -19,6 +19,13 @@ import (
 // errRetired cancels the context of a blocking query whose listener a reload has closed. The query is then answered at once.
 var errRetired = errors.New("the request's listener is closed")
 
+// waitScopes has the permissions on which the answer to a blocking query depends, for routes that this agent authorizes. On the other
+// routes, any change of the rules ends the wait.
+var waitScopes = map[string]acl.Scope{
+	eventListPath:    {acl.ReadAll(acl.Event, "")},
+	agentServicePath: {acl.ReadAll(acl.Service, "")},
+}
+
 // serveWaiting serves a blocking query or a stream. If the rights of the request change, a blocking query is answered at once with
 // the new rights, and a stream ends unless the token still permits it. A blocking query is also answered at once if a reload
 // closes its listener.
@@ -46,7 +53,7 @@ func (a *API) serveWaiting(w *timedWriter, r *handler.Request, row *compiledRout
 		untilNewRights, release := context.WithCancel(ctx)
 		keptUntil = untilNewRights
 		watching.Go(func() {
-			if a.awaitNewRights(&watched, row, c.Stamp(), release) {
+			if a.awaitNewRights(&watched, row, c.StampIn(waitScopes[row.path]), release) {
 				cancel(handler.ErrNewRights)
 			}
 		})
@@ -90,13 +97,14 @@ func (a *API) agentAuthorizes(row *compiledRoute) bool {
 func (a *API) awaitNewRights(r *handler.Request, row *compiledRoute, stamp uint64, release context.CancelFunc) bool {
 	defer func() { release() }()
 	lookup := func(context.Context) (*acl.Caller, error) { return r.Caller() }
-	for acl.AwaitChange(r.Context(), stamp, lookup) {
+	scope := waitScopes[row.path]
+	for acl.AwaitChange(r.Context(), stamp, scope, lookup) {
 		c, err := r.Caller()
 		if !row.stream || a.tokenIsRefused(r, row) {
 			return true
 		}
 		if err == nil { // the stream may go on, so wait for the next change
-			stamp = c.Stamp()
+			stamp = c.StampIn(scope)
 			release()
 			if c.Observe != nil {
 				release = a.keepInReport(*r, row)
