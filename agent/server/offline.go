@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"math"
 	"net"
 
 	"github.com/hashicorp/go-hclog"
@@ -106,6 +105,6 @@ func describeRestored(store *state.Store, report *wire.RestoreReport) *Restored 
 	_, usage := store.Usage(nil)
 	_, tokens := store.ACLTokens(nil, &wire.ACLListRequest{})
 	return &Restored{
-		RestoreReport: report, Nodes: usage.Nodes, Services: usage.Services, Keys: store.KVSCount("", math.MaxInt), Tokens: len(tokens),
+		RestoreReport: report, Nodes: usage.Nodes, Services: usage.Services, Keys: store.KVSCount(""), Tokens: len(tokens),
 	}
 }

@@ -134,11 +134,7 @@ func (e *API) kvsListKeys(
 		reply.Keys, reply.SeesNothing = []string{}, true
 		return 0, call.ErrNothing
 	}
-	idx, keys := s.KVSListKeys(ws, req.Prefix, req.Seperator, func(key string) bool {
-		mayRead := a.May(acl.Key, key, acl.Read)
-		reply.ResultsFilteredByACLs = reply.ResultsFilteredByACLs || !mayRead
-		return mayRead
-	})
+	idx, keys := s.KVSListKeys(ws, req.Prefix, req.Seperator, readableKeys{a, &reply.ResultsFilteredByACLs})
 	reply.Keys = keys
 	if len(keys) == 0 {
 		return idx, call.ErrNothing

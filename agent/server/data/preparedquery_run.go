@@ -33,10 +33,7 @@ func (e *API) findQuery(req *wire.PreparedQueryExecuteRequest) (*wire.PreparedQu
 	if len(req.QueryIDOrName) > template.MaxName {
 		return nil, wire.ErrQueryNotFound
 	}
-	q, err := e.cfg.State().ResolvePreparedQuery(req.QueryIDOrName)
-	if err != nil {
-		return nil, err
-	}
+	q := e.cfg.State().ResolvePreparedQuery(req.QueryIDOrName)
 	if q == nil {
 		return nil, wire.ErrQueryNotFound
 	}

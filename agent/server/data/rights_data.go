@@ -49,6 +49,24 @@ func hideEntries(a *call.Asker, r *wire.IndexedDirEntries) (hidSome bool) {
 	return hidSome
 }
 
+// readableKeys is the state.KeyFilter for the keys that a caller may read.
+type readableKeys struct {
+	asker   *call.Asker
+	hidSome *bool
+}
+
+func (r readableKeys) Keeps(key string) bool {
+	mayRead := r.asker.May(acl.Key, key, acl.Read)
+	*r.hidSome = *r.hidSome || !mayRead
+	return mayRead
+}
+
+// TreatsAlike returns false in report mode, which records the decision about each key.
+func (r readableKeys) TreatsAlike(prefix string) bool {
+	a := r.asker
+	return a.Observe == nil && (a.MayAll(acl.Key, prefix, acl.Read) || !a.MaySome(acl.Key, prefix, acl.Read))
+}
+
 func mayChangeSession(a *call.Asker, req *wire.SessionRequest) error {
 	if req.Op == wire.SessionDestroy {
 		return mayWriteSession(a, req.Session.ID)

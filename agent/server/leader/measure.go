@@ -3,7 +3,6 @@ package leader
 import (
 	"cmp"
 	"context"
-	"math"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
@@ -135,21 +134,18 @@ func (l *Leader) MeasureProblems(ctx context.Context, interval time.Duration) {
 	}
 }
 
-// stateSize caches the numbers of nodes, services and keys in the state. They are counted again only after a change.
+// stateSize has the numbers of nodes, services and keys in the state. The catalog is counted again only after a change.
 type stateSize struct {
-	store                   uint64 // see state.Store.ID
-	catalogIndex, keysIndex uint64 // indexes of the last changes
-	usage                   wire.ServiceUsage
-	keys                    int
+	store        uint64 // see state.Store.ID
+	catalogIndex uint64 // the index of its last change
+	usage        wire.ServiceUsage
+	keys         int
 }
 
 func (c *stateSize) update(s *state.Store) {
-	catalog, keys := s.LastChanges()
+	catalog := s.CatalogIndex()
 	if s.ID() != c.store || catalog != c.catalogIndex {
 		_, c.usage = s.Usage(nil)
 	}
-	if s.ID() != c.store || keys != c.keysIndex {
-		c.keys = s.KVSCount("", math.MaxInt)
-	}
-	c.store, c.catalogIndex, c.keysIndex = s.ID(), catalog, keys
+	c.store, c.catalogIndex, c.keys = s.ID(), catalog, s.KVSCount("")
 }

@@ -6,8 +6,6 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/hashicorp/go-memdb"
-
 	"lictor/rpc/wire"
 )
 
@@ -35,7 +33,7 @@ func (s *Store) Node(ws WatchSet, name string) (uint64, *wire.Node) {
 // NodesBelow returns the names of the nodes that are below name in DNS: those that end in a dot followed by name.
 func (s *Store) NodesBelow(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for n := range tableNodes.list(s.read(nil), byReversedName+"_prefix", reversed("."+fold(name))) {
+		for n := range tableNodes.list(s.read(nil), byReversedName, reversed("."+fold(name))) {
 			if !yield(n.Node) {
 				return
 			}
@@ -81,7 +79,7 @@ func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[s
 }
 
 // services computes the result of Store.Services. The tags of each name are sorted, and have no duplicates.
-func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
+func services(tx *revision, nodeMeta map[string]string) map[string][]string {
 	tagsByService := map[string][]string{}
 	// The instances of one node are adjacent, so the metadata of each node is compared only once.
 	node, nodeMatches := "", true
@@ -106,7 +104,7 @@ func services(tx *memdb.Txn, nodeMeta map[string]string) map[string][]string {
 	return tagsByService
 }
 
-// cachedView returns the result of compute, and caches it in sc for later reads. compute must read from the transaction in
+// cachedView returns the result of compute, and caches it in sc for later reads. compute must read from the revision in
 // which sc was found. One change may wake many readers, so only one of them computes the result, and the rest wait.
 func cachedView[T any](sc *scope, compute func() T) T {
 	if v, ok := sc.view.Load().(T); ok {
@@ -186,7 +184,7 @@ func (s *Store) NodeByIDAt(ws WatchSet, id string) (uint64, *wire.Node) {
 // ServicesWithID returns the services of a node whose ID equals id, ignoring case. There can be several if a cluster of
 // format 1 has registered IDs that differ only in case.
 func (s *Store) ServicesWithID(node, id string) (found []*wire.NodeService) {
-	for i := range tableServices.list(s.read(nil), byPrefix, fold(node), fold(id)) {
+	for i := range tableServices.list(s.read(nil), byID, fold(node), fold(id)) {
 		found = append(found, i.Service)
 	}
 	return found
@@ -194,7 +192,7 @@ func (s *Store) ServicesWithID(node, id string) (found []*wire.NodeService) {
 
 // ChecksWithID is like ServicesWithID, for checks.
 func (s *Store) ChecksWithID(node, id string) []*wire.HealthCheck {
-	return slices.Collect(tableChecks.list(s.read(nil), byPrefix, fold(node), fold(id)))
+	return slices.Collect(tableChecks.list(s.read(nil), byID, fold(node), fold(id)))
 }
 
 // NodeServices returns a node and its services, or nil if there is no such node.
@@ -207,7 +205,7 @@ func (s *Store) NodeServices(ws WatchSet, node string) (uint64, *wire.NodeServic
 		return idx, nil
 	}
 	out := &wire.NodeServices{Node: n, Services: map[string]*wire.NodeService{}}
-	for i := range tableServices.list(tx, byPrefix, name) {
+	for i := range tableServices.list(tx, byID, name) {
 		out.Services[i.Service.ID] = i.Service
 	}
 	return idx, out
@@ -253,13 +251,13 @@ func (s *Store) NodeDump(ws WatchSet) (uint64, []*wire.NodeInfo) {
 	return idx, out
 }
 
-func nodeInfo(tx *memdb.Txn, n *wire.Node) *wire.NodeInfo {
+func nodeInfo(tx *revision, n *wire.Node) *wire.NodeInfo {
 	info := &wire.NodeInfo{
 		ID: n.ID, Node: n.Node, Partition: n.Partition, PeerName: n.PeerName, Address: n.Address,
 		TaggedAddresses: n.TaggedAddresses, Meta: n.Meta, Services: []*wire.NodeService{},
-		Checks: checksOf(tx, nil, byPrefix, fold(n.Node)),
+		Checks: checksOf(tx, nil, byID, fold(n.Node)),
 	}
-	for i := range tableServices.list(tx, byPrefix, fold(n.Node)) {
+	for i := range tableServices.list(tx, byID, fold(n.Node)) {
 		info.Services = append(info.Services, i.Service)
 	}
 	return info
@@ -271,11 +269,8 @@ var meshKinds = []string{
 	"api-gateway", "connect-native", "connect-proxy", "inference-gateway", "ingress-gateway", "mesh-gateway", "terminating-gateway",
 }
 
-// LastChanges returns the indexes of the last changes of the nodes and services, and of the KV store.
-func (s *Store) LastChanges() (catalog, keys uint64) {
-	tx := s.read(nil)
-	return lastIndex(tx, nil, scopeNodes, scopeServices), lastIndex(tx, nil, scopeKVS, scopeTombstones)
-}
+// CatalogIndex returns the index of the last change of the nodes and services.
+func (s *Store) CatalogIndex() uint64 { return lastIndex(s.read(nil), nil, scopeNodes, scopeServices) }
 
 // Usage counts nodes and services.
 func (s *Store) Usage(ws WatchSet) (uint64, wire.ServiceUsage) {

@@ -22,7 +22,7 @@ import (
 func (s *Snapshot) Digests(ctx context.Context) (map[string][]byte, error) {
 	digests := map[string][]byte{}
 	var enc canonical
-	for table := range schema().Tables {
+	for _, table := range allTables {
 		hash := sha256.New()
 		for obj := range s.objects([]string{table}) {
 			if err := ctx.Err(); err != nil {

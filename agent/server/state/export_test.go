@@ -9,7 +9,7 @@ func Waits(w WatchSet) {
 
 // LastTombstone returns the highest index of all tombstones, or 0 if there are none.
 func (s *Store) LastTombstone() (idx uint64) {
-	return tombstones(s.read(nil)).maxIndexWithPrefix("")
+	return s.read(nil).keys.tombstonesBelow("").newest
 }
 
 // Waiting returns for how many different objects and prefixes somebody waits.
@@ -19,21 +19,10 @@ func (s *Store) Waiting() int {
 	return s.waiters.byPath.Len()
 }
 
-// TombstoneDepth returns how many tombstones a read looks at, at most.
-func (s *Store) TombstoneDepth() int {
-	var depth func(*tombstone) int
-	depth = func(t *tombstone) int {
-		if t == nil {
-			return 0
-		}
-		return 1 + max(depth(t.left), depth(t.right))
-	}
-	return depth(tombstones(s.read(nil)))
-}
-
 // TableNames returns the names of all tables of the schema.
 func TableNames() (names []string) {
-	for name := range schema().Tables {
+	names = []string{scopeKVS, scopeTombstones}
+	for name := range schema.tables {
 		names = append(names, name)
 	}
 	return names

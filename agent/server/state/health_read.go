@@ -5,8 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/hashicorp/go-memdb"
-
 	"lictor/rpc/wire"
 )
 
@@ -15,7 +13,7 @@ func (s *Store) NodeChecks(ws WatchSet, node string) (uint64, []*wire.HealthChec
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := scopeAndIndex(tx, ws, scopeNodeChecks+name, scopeNodesGone)
-	return idx, checksOf(tx, nil, byPrefix, name)
+	return idx, checksOf(tx, nil, byID, name)
 }
 
 // ServiceChecks returns the checks of the instances of a service, on nodes that have all
@@ -57,8 +55,8 @@ func (s *Store) FailingChecks(ws WatchSet) (uint64, []*wire.HealthCheck) {
 		append(checksOf(tx, nil, byStatus, wire.HealthCritical), checksOf(tx, nil, byStatus, wire.HealthWarning)...)
 }
 
-// checksOf returns the checks that a lookup in a go-memdb index finds, on nodes that have all pairs of nodeMeta. It never returns nil.
-func checksOf(tx *memdb.Txn, nodeMeta map[string]string, index string, args ...any) []*wire.HealthCheck {
+// checksOf returns the checks that a lookup in an index finds, on nodes that have all pairs of nodeMeta. It never returns nil.
+func checksOf(tx *revision, nodeMeta map[string]string, index string, args ...string) []*wire.HealthCheck {
 	out := []*wire.HealthCheck{}
 	for c := range tableChecks.list(tx, index, args...) {
 		if len(nodeMeta) == 0 || wire.HasMeta(tableNodes.get(tx, byID, fold(c.Node)).Meta, nodeMeta) {
@@ -109,7 +107,7 @@ func (s *Store) CheckServiceNodes(
 }
 
 // withChecks returns an instance with its node, the checks of the node (whose service ID is ""), and its own checks.
-func withChecks(tx *memdb.Txn, i *Instance) wire.CheckServiceNode {
+func withChecks(tx *revision, i *Instance) wire.CheckServiceNode {
 	node := fold(i.Node)
 	n := wire.CheckServiceNode{Node: tableNodes.get(tx, byID, node), Service: i.Service}
 	n.Checks = append(checksOf(tx, nil, byService, node, ""), checksOf(tx, nil, byService, node, fold(i.Service.ID))...)

@@ -1,145 +1,80 @@
 package state
 
-import (
-	"cmp"
-	"iter"
-	"strings"
+import "lictor/rpc/wire"
 
-	"github.com/google/btree"
-	"github.com/hashicorp/go-memdb"
-
-	"lictor/rpc/wire"
-)
-
-// keyTree holds the entries of the key-value store. A go-memdb table would take 400 bytes for each entry, and a B-tree takes 20.
-//
-// The tree is the only object of tableKVS, so it is committed together with all other tables. A committed tree is
-// immutable. A write changes a copy, which shares the unchanged nodes with the original (copy-on-write).
+// keyTree holds the key-value store. Its entries are far more numerous than the objects of any table, so they have no rows, and no
+// signals of their own.
 type keyTree struct {
-	entries *btree.BTreeG[*wire.DirEntry]
-	locks   *btree.BTreeG[lockedKey]
+	entries    tree[*wire.DirEntry]
+	locks      tree[string] // the locked keys, by the ID of their session in lower case, and then by key
+	tombstones tree[uint64] // the index at which a key, or all keys with a prefix, were deleted
+	changed    *signal      // fires when an entry changes
 }
 
-// lockedKey is a key that a session holds.
-type lockedKey struct {
-	session string // in lower case
-	key     string
-}
+func entryIndex(e *wire.DirEntry) uint64 { return e.ModifyIndex }
+func tombstoneIndex(idx uint64) uint64   { return idx }
 
-// keyTreeDegree is half the width of a node. A write copies one node of each level.
-const keyTreeDegree = 16
+// entriesBelow summarizes the entries whose keys begin with prefix.
+func (t *keyTree) entriesBelow(prefix string) summary { return t.entries.summarize(prefix, entryIndex) }
 
-// noKeys is the tree of a store that never had a key.
-var noKeys = &keyTree{
-	entries: btree.NewG(keyTreeDegree, func(a, b *wire.DirEntry) bool { return a.Key < b.Key }),
-	locks: btree.NewG(keyTreeDegree, func(a, b lockedKey) bool {
-		return cmp.Or(strings.Compare(a.session, b.session), strings.Compare(a.key, b.key)) < 0
-	}),
-}
-
-// keysIn returns the tree of a transaction.
-func keysIn(tx *memdb.Txn) *keyTree {
-	t, _ := watchKeysIn(tx)
-	return t
-}
-
-// watchKeysIn is like keysIn. It also returns a channel that is closed when any key changes.
-func watchKeysIn(tx *memdb.Txn) (*keyTree, <-chan struct{}) {
-	t, changed := tableKVS.first(tx, byID)
-	return cmp.Or(t, noKeys), changed
-}
-
-// writable returns a copy of a committed tree, which the caller may change.
-func (t *keyTree) writable() *keyTree {
-	entries, locks := *t.entries, *t.locks // Clone writes to its receiver, and other goroutines are reading t
-	return &keyTree{entries.Clone(), locks.Clone()}
-}
-
-// get returns the entry of a key, or nil.
-func (t *keyTree) get(key string) *wire.DirEntry {
-	e, _ := t.entries.Get(&wire.DirEntry{Key: key})
-	return e
-}
-
-// withPrefix returns the entries whose keys begin with prefix, ordered by key. The loop over its result must not change t.
-func (t *keyTree) withPrefix(prefix string) iter.Seq[*wire.DirEntry] {
-	return func(yield func(*wire.DirEntry) bool) {
-		t.entries.AscendGreaterOrEqual(&wire.DirEntry{Key: prefix}, func(e *wire.DirEntry) bool {
-			return strings.HasPrefix(e.Key, prefix) && yield(e)
-		})
-	}
-}
-
-// count returns the number of keys that begin with prefix. It may stop counting once the number exceeds limit.
-func (t *keyTree) count(prefix string, limit int) (n int) {
-	if prefix == "" {
-		return t.entries.Len()
-	}
-	for range t.withPrefix(prefix) {
-		n++
-		if n > limit {
-			break
-		}
-	}
-	return n
+// tombstonesBelow summarizes the tombstones whose keys begin with prefix.
+func (t *keyTree) tombstonesBelow(prefix string) summary {
+	return t.tombstones.summarize(prefix, tombstoneIndex)
 }
 
 // heldBy returns the keys that a session has locked, in their order.
 func (t *keyTree) heldBy(session string) (keys []string) {
-	session = fold(session)
-	t.locks.AscendGreaterOrEqual(lockedKey{session: session}, func(l lockedKey) bool {
-		if l.session != session {
-			return false
-		}
-		keys = append(keys, l.key)
-		return true
-	})
+	for _, k := range t.locks.withPrefix(key(fold(session))) {
+		keys = append(keys, k)
+	}
 	return keys
 }
 
+func lockKey(e *wire.DirEntry) string { return key(fold(e.Session), e.Key) }
+
 // put adds an entry, or replaces the one with the same key.
 func (t *keyTree) put(e *wire.DirEntry) {
-	old, _ := t.entries.ReplaceOrInsert(e)
-	t.forgetLock(old)
+	t.forgetLock(t.entries.put(e.Key, e))
 	if e.Session != "" {
-		t.locks.ReplaceOrInsert(lockedKey{fold(e.Session), e.Key})
+		t.locks.put(lockKey(e), e.Key)
 	}
 }
 
 // remove removes the entry with the key of e.
-func (t *keyTree) remove(e *wire.DirEntry) {
-	old, _ := t.entries.Delete(e)
-	t.forgetLock(old)
-}
+func (t *keyTree) remove(e *wire.DirEntry) { t.forgetLock(t.entries.remove(e.Key)) }
 
 // forgetLock removes the lock of an entry that has left the tree. old may be nil.
 func (t *keyTree) forgetLock(old *wire.DirEntry) {
 	if old != nil && old.Session != "" {
-		t.locks.Delete(lockedKey{fold(old.Session), old.Key})
+		t.locks.remove(lockKey(old))
 	}
 }
 
-// keys returns the tree with the uncommitted changes of w.
-func (w *Write) keys() *keyTree {
-	if w.changedKeys != nil {
-		return w.changedKeys
+// writableKeys returns the draft's own copy of the key-value store.
+func (v *revision) writableKeys() *keyTree {
+	if shared := v.draft.base.keys; v.keys == shared {
+		v.keys = &keyTree{shared.entries.fork(), shared.locks.fork(), shared.tombstones.fork(), shared.changed}
 	}
-	return keysIn(w.Txn)
+	return v.keys
 }
 
 // beginKeyChange records that the log entry at idx changes e, and returns the writable tree in which the caller puts or removes e.
 func (w *Write) beginKeyChange(idx uint64, e *wire.DirEntry) *keyTree {
-	if w.changedKeys == nil {
-		w.changedKeys = keysIn(w.Txn).writable()
-		tableKVS.insert(w, w.changedKeys)
+	keys := w.tx.writableKeys()
+	if len(w.changedEntries) == 0 {
+		w.tx.draft.fireOnCommit(keys.changed)
+		keys.changed = new(signal)
 	}
 	w.changedEntries = append(w.changedEntries, e)
 	w.touch(idx, scopeKVS)
-	return w.changedKeys
+	return keys
 }
 
 // writeEntry writes e with the log entry at idx. It replaces old, which is nil for a new key.
 func (w *Write) writeEntry(idx uint64, old, e *wire.DirEntry) {
+	if old != nil {
+		e.Key = old.Key // the tree keeps that string, so an equal one would take memory twice
+	}
 	setRaftIndexes(&e.RaftIndex, indexesOf(old).CreateIndex, idx)
 	w.beginKeyChange(idx, e).put(e)
 }

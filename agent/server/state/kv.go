@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/hashicorp/go-memdb"
-
 	"lictor/rpc/wire"
 )
 
@@ -114,7 +112,7 @@ func (w *Write) withLock(next *wire.DirEntry, holder, session string) (*wire.Dir
 	return next, nil
 }
 
-func (w *Write) entry(key string) *wire.DirEntry { return w.keys().get(key) }
+func (w *Write) entry(key string) *wire.DirEntry { return w.tx.keys.entries.get(key) }
 
 // putEntry replaces cur by next unless they are equal. It returns the entry that is in the
 // store afterwards.
@@ -136,7 +134,7 @@ func (w *Write) deleteEntry(idx uint64, e *wire.DirEntry) {
 
 // deleteTree deletes all keys that begin with prefix, and leaves one tombstone for them.
 func (w *Write) deleteTree(idx uint64, prefix string) {
-	deleted := slices.Collect(w.keys().withPrefix(prefix))
+	deleted := slices.Collect(w.tx.keys.entries.valuesWithPrefix(prefix))
 	for _, e := range deleted {
 		w.removeEntry(idx, e)
 	}
@@ -147,18 +145,17 @@ func (w *Write) deleteTree(idx uint64, prefix string) {
 
 // addTombstone leaves a tombstone for a key, or for all keys that begin with it.
 func (w *Write) addTombstone(idx uint64, key string) {
-	w.setTombstones(w.allTombstones().put(key, idx))
+	w.tx.writableKeys().tombstones.put(key, idx)
 }
 
 // KVSGet returns the entry of a key. If there is none, it returns nil and the index of the
 // last write to any key.
 func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry) {
 	tx := s.read(ws)
-	keys, anyChange := watchKeysIn(tx)
-	e := keys.get(key)
+	e := tx.keys.entries.get(key)
 	if ws != nil {
-		sameResult := func() bool { return keysIn(s.read(nil)).get(key) == e }
-		ws.addKeyPath(keyPath(key), anyChange, sameResult)
+		sameResult := func() bool { return s.read(nil).keys.entries.get(key) == e }
+		ws.addPath(keyPath(key), tx.keys.changed, sameResult)
 	}
 	if e == nil {
 		return lastIndex(tx, nil, scopeKVS, scopeTombstones), nil
@@ -170,9 +167,9 @@ func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry) {
 // that of the last write or deletion among them; deletions count until their tombstones are
 // reaped. For an empty list it is the index of the last write to any key.
 func (s *Store) KVSList(ws WatchSet, prefix string) (uint64, []*wire.DirEntry) {
-	out := []*wire.DirEntry{}
-	version := s.readTree(ws, prefix, func(e *wire.DirEntry) { out = append(out, e) })
-	return version.index, out
+	tx := s.read(ws)
+	listed := s.watchTree(tx, ws, prefix)
+	return listed.index, slices.AppendSeq(make([]*wire.DirEntry, 0, listed.count), tx.keys.entries.valuesWithPrefix(prefix))
 }
 
 // treeVersion detects changes of the keys with a prefix. A write raises the index. A deletion raises the index only
@@ -182,67 +179,66 @@ type treeVersion struct {
 	index uint64 // the index that KVSList returns
 }
 
-// readTree calls visit for each entry whose key begins with prefix, and adds the prefix to ws.
-func (s *Store) readTree(ws WatchSet, prefix string, visit func(*wire.DirEntry)) treeVersion {
-	tx := s.read(ws)
-	keys, anyChange := watchKeysIn(tx)
-	var count int
-	var newest uint64
-	for e := range keys.withPrefix(prefix) {
-		count, newest = count+1, max(newest, e.ModifyIndex)
-		visit(e)
-	}
-	version := treeVersion{count, treeIndex(tx, prefix, newest)}
+// watchTree adds the keys with a prefix to ws, and returns their version.
+func (s *Store) watchTree(tx *revision, ws WatchSet, prefix string) treeVersion {
+	entries := tx.keys.entriesBelow(prefix)
+	seen := treeVersion{entries.count, treeIndex(tx, prefix, entries.newest)}
 	if ws != nil {
-		ws.addKeyPath(prefixPath(prefix), anyChange, func() bool {
-			current := s.readTree(nil, prefix, func(*wire.DirEntry) {})
+		ws.addPath(prefixPath(prefix), tx.keys.changed, func() bool {
+			current := s.watchTree(s.read(nil), nil, prefix)
 			// An empty list has the index of the last write to any key, so a change of that index does not count.
-			stillEmpty := version.count == 0 && current.count == 0
-			return current == version || stillEmpty
+			stillEmpty := seen.count == 0 && current.count == 0
+			return current == seen || stillEmpty
 		})
 	}
-	return version
+	return seen
 }
 
-// KVSCount returns the number of keys that begin with prefix. It may stop counting once the number exceeds limit.
-func (s *Store) KVSCount(prefix string, limit int) int {
-	return keysIn(s.read(nil)).count(prefix, limit)
+// KVSCount returns the number of keys that begin with prefix.
+func (s *Store) KVSCount(prefix string) int { return s.read(nil).keys.entriesBelow(prefix).count }
+
+// KeyFilter says which keys a list may show.
+type KeyFilter interface {
+	Keeps(key string) bool
+	// TreatsAlike reports whether Keeps has the same result for all keys with a prefix, so that asking for one of them is enough.
+	TreatsAlike(prefix string) bool
 }
 
-// KVSListKeys is like KVSList, but returns only the keys that keep permits, or all if keep is
+// KVSListKeys is like KVSList, but returns only the keys that filter keeps, or all if filter is
 // nil. If separator is not empty, each key is cut after the first separator that follows the
-// prefix, and equal results are listed once.
-func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, keep func(key string) bool) (uint64, []string) {
+// prefix, and equal results are listed once. Such a result is called a folder.
+func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, filter KeyFilter) (uint64, []string) {
+	tx := s.read(ws)
 	out := []string{}
-	version := s.readTree(ws, prefix, func(e *wire.DirEntry) {
-		k := e.Key
-		if keep != nil && !keep(k) {
-			return
+	tx.keys.entries.skim(prefix, func(k string, _ *wire.DirEntry) (skip string) {
+		name, isFolder := k, false
+		if i := strings.Index(k[len(prefix):], separator); i >= 0 && separator != "" {
+			name, isFolder = k[:len(prefix)+i+len(separator)], true
 		}
-		if separator != "" {
-			if i := strings.Index(k[len(prefix):], separator); i >= 0 {
-				k = k[:len(prefix)+i+len(separator)]
-				if n := len(out); n > 0 && out[n-1] == k {
-					return
-				}
+		if (filter == nil || filter.Keeps(k)) && (len(out) == 0 || out[len(out)-1] != name) {
+			out = append(out, name)
+		}
+		for n := len(name); isFolder && n < len(k); n++ {
+			if filter == nil || filter.TreatsAlike(k[:n]) {
+				return k[:n]
 			}
 		}
-		out = append(out, k)
+		return ""
 	})
-	return version.index, out
+	return s.watchTree(tx, ws, prefix).index, out
 }
 
 // treeIndex returns the index of the last write or deletion among the keys that begin with prefix. newestIndex is the highest
 // ModifyIndex among these keys. If there are no such keys, newestIndex is 0, and the result is the index of the last change of
 // any key.
-func treeIndex(tx *memdb.Txn, prefix string, newestIndex uint64) uint64 {
+func treeIndex(tx *revision, prefix string, newestIndex uint64) uint64 {
 	if newestIndex == 0 {
 		return lastIndex(tx, nil, scopeKVS, scopeTombstones)
 	}
 	if prefix == "" {
 		return lastIndex(tx, nil, scopeKVS)
 	}
-	return max(newestIndex, tombstones(tx).maxIndexWithPrefix(prefix))
+	return max(newestIndex, tx.keys.tombstonesBelow(prefix).newest)
 }
 
 // ReapTombstones removes the tombstones with an index up to and including upTo. It also ends the lock delays of those entries.
@@ -254,22 +250,21 @@ func (w *Write) ReapTombstones(idx, upTo uint64) {
 // NewestToReap returns the index of the last entry that has left a tombstone or started a lock delay, or 0.
 func (s *Store) NewestToReap() uint64 {
 	newestDelay, _ := s.delays.indexes()
-	return max(newestDelay, tombstones(s.read(nil)).maxIndexWithPrefix(""))
+	return max(newestDelay, s.read(nil).keys.tombstonesBelow("").newest)
 }
 
 // NeedsReap reports whether ReapTombstones would remove a tombstone, or may keep a server from starting a lock delay again.
 func (s *Store) NeedsReap(upTo uint64) bool {
 	newestDelay, reaped := s.delays.indexes()
-	all := tombstones(s.read(nil))
-	return all != nil && all.minIndex <= upTo || reaped < min(newestDelay, upTo)
+	all := s.read(nil).keys.tombstonesBelow("")
+	return all.count > 0 && all.oldest <= upTo || reaped < min(newestDelay, upTo)
 }
 
 // reapTombstones implements ReapTombstones by Consul's rules. It reports whether it has removed a tombstone.
 func (w format2) reapTombstones(_, upTo uint64) bool {
-	old := w.allTombstones()
-	remaining := old.newerThan(upTo)
-	if remaining != old {
-		w.setTombstones(remaining)
+	due := w.tx.keys.tombstones.keysUpTo(upTo, tombstoneIndex)
+	for _, key := range due {
+		w.tx.writableKeys().tombstones.remove(key)
 	}
-	return remaining != old
+	return len(due) > 0
 }

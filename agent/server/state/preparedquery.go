@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/hashicorp/go-memdb"
-
 	"lictor/rpc/wire"
 )
 
@@ -17,7 +15,7 @@ func NoQuery(id string) error { return fmt.Errorf("%w: '%.200s'", ErrNoQuery, id
 
 // patternKey is the key of a template in the index byPattern. The slash keeps it from being
 // empty if the template is for all names.
-func patternKey(parts ...string) []byte { return append([]byte{'/'}, parts[0]...) }
+func patternKey(name string) string { return "/" + name }
 
 // PreparedQueryCreate adds a prepared query, which must have an ID.
 func (w *Write) PreparedQueryCreate(idx uint64, q *wire.PreparedQuery) error {
@@ -41,7 +39,7 @@ func (w *Write) PreparedQueryUpdate(idx uint64, q *wire.PreparedQuery) error {
 }
 
 func (w *Write) query(id string) *wire.PreparedQuery {
-	return tableQueries.get(w.Txn, byID, fold(id))
+	return tableQueries.get(w.tx, byID, fold(id))
 }
 
 // errQueryName returns the error for a query whose name is taken.
@@ -50,13 +48,13 @@ func errQueryName(q *wire.PreparedQuery) error {
 }
 
 // otherQueryHasName reports whether another query has the name of q in an index.
-func otherQueryHasName(tx *memdb.Txn, index string, q *wire.PreparedQuery) bool {
+func otherQueryHasName(tx *revision, index string, q *wire.PreparedQuery) bool {
 	other := tableQueries.get(tx, index, fold(q.Name))
 	return other != nil && fold(other.ID) != fold(q.ID)
 }
 
 // nameTaken reports whether another query or template has the name of q.
-func nameTaken(tx *memdb.Txn, q *wire.PreparedQuery) bool {
+func nameTaken(tx *revision, q *wire.PreparedQuery) bool {
 	if q.Name == "" {
 		return false
 	}
@@ -92,10 +90,10 @@ func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
 		index = byPattern
 	}
 	hasName := n.Name != "" || index == byPattern // for a template, "" is a name too
-	if hasName && otherQueryHasName(w.Txn, index, q) {
+	if hasName && otherQueryHasName(w.tx, index, q) {
 		return errQueryName(q)
 	}
-	if nameTaken(w.Txn, q) && mayRollBack(w.Txn) {
+	if nameTaken(w.tx, q) && mayRollBack(w.tx) {
 		return errQueryName(q)
 	}
 	if n.Session != "" && w.session(n.Session) == nil {
@@ -129,17 +127,23 @@ func (s *Store) PreparedQueries(ws WatchSet) (uint64, []*wire.PreparedQuery) {
 // ResolvePreparedQuery finds the query to run for an ID or a name. It looks for a query with
 // this ID, then for one with this name, then for the template whose name is the longest
 // prefix of the name. It returns nil if it finds none.
-func (s *Store) ResolvePreparedQuery(idOrName string) (*wire.PreparedQuery, error) {
+func (s *Store) ResolvePreparedQuery(idOrName string) *wire.PreparedQuery {
 	tx := s.read(nil)
 	name := fold(idOrName)
 	for _, index := range [...]string{byID, byName} {
 		if q := tableQueries.get(tx, index, name); q != nil {
-			return q, nil
+			return q
 		}
 	}
-	raw, err := tx.LongestPrefix(scopeQueries, byPattern+"_prefix", name)
-	if err != nil || raw == nil {
-		return nil, err
+	var longest *wire.PreparedQuery
+	for n := range len(name) + 1 {
+		q := firstOf(tableQueries.list(tx, byPattern, name[:n]))
+		if q == nil { // no template has a name with this beginning
+			break
+		}
+		if fold(q.Name) == name[:n] {
+			longest = q
+		}
 	}
-	return raw.(*wire.PreparedQuery), nil
+	return longest
 }

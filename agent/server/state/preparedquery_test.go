@@ -24,16 +24,16 @@ func TestPreparedQueryNames(t *testing.T) {
 	must(t, s.PreparedQueryCreate(1, query("Q-1", "geo")))
 	must(t, s.PreparedQueryCreate(2, pattern("q-2", "geo")))
 	must(t, s.PreparedQueryCreate(3, pattern("q-3", "geo-db-")))
-	if got, err := s.ResolvePreparedQuery("other"); got != nil || err != nil {
-		t.Errorf("nobody answers for all names yet: %+v, %v", got, err)
+	if got := s.ResolvePreparedQuery("other"); got != nil {
+		t.Errorf("nobody answers for all names yet: %+v", got)
 	}
 	must(t, s.PreparedQueryCreate(4, pattern("q-4", "")))
 	for name, want := range map[string]string{
 		"q-1": "Q-1", "Q-3": "q-3", "geo": "Q-1", "GEO": "Q-1", "geo-": "q-2", "geo-db": "q-2", "geo-db-": "q-3", "Geo-DB-x": "q-3",
 		"ge": "q-4", "": "q-4", "/": "q-4", "other": "q-4",
 	} {
-		if got, err := s.ResolvePreparedQuery(name); err != nil || got == nil || got.ID != want {
-			t.Errorf("%q: %+v, %v, want %s", name, got, err, want)
+		if got := s.ResolvePreparedQuery(name); got == nil || got.ID != want {
+			t.Errorf("%q: %+v, want %s", name, got, want)
 		}
 	}
 	for _, tc := range []struct {

@@ -107,19 +107,6 @@ func deletions(t testing.TB, n int) *state.Store {
 	return s
 }
 
-// A read that walks over all tombstones takes time for each key that was ever deleted.
-func TestReadsDoNotWalkOverAllTombstones(t *testing.T) {
-	t.Parallel()
-	s := deletions(t, 20_000)
-	if d := s.TombstoneDepth(); d > 100 { // 35 on average
-		t.Errorf("a read looks at %d of 20000 tombstones", d)
-	}
-	must(t, s.ReapTombstones(30_000, 20_000))
-	if d := s.TombstoneDepth(); d > 100 {
-		t.Errorf("a read looks at %d tombstones after some were removed", d)
-	}
-}
-
 func BenchmarkKVSListAfterDeletions(b *testing.B) {
 	s := deletions(b, 100_000)
 	b.ReportAllocs()

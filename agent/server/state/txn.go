@@ -3,7 +3,6 @@ package state
 import (
 	"errors"
 	"fmt"
-	"math"
 
 	"lictor/rpc/wire"
 )
@@ -28,7 +27,7 @@ func (w *Write) commitOps(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*
 // the tables that a transaction can read.
 func (s *Store) TxnRO(ops []*wire.TxnOp) (uint64, []*wire.TxnResult, []*wire.TxnError) {
 	w := s.beginWith(s.read(nil))
-	idx := lastIndex(w.Txn, nil, scopeKVS, scopeTombstones, scopeNodes, scopeServices, scopeChecks)
+	idx := lastIndex(w.tx, nil, scopeKVS, scopeTombstones, scopeNodes, scopeServices, scopeChecks)
 	results, errs := runOps(0, ops, w.runReadOp)
 	return idx, results, errs
 }
@@ -52,7 +51,7 @@ func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 	case op.KV != nil && op.KV.Verb == wire.KVDelete:
 		return w.entry(op.KV.DirEnt.Key) == nil
 	case op.KV != nil && op.KV.Verb == wire.KVDeleteTree:
-		return w.keys().count(op.KV.DirEnt.Key, 0) == 0
+		return w.tx.keys.entriesBelow(op.KV.DirEnt.Key).count == 0
 	case op.Node != nil && op.Node.Verb == wire.VerbDelete:
 		return w.nodeOf(&op.Node.Node) == nil
 	case op.Service != nil && op.Service.Verb == wire.VerbDelete:
@@ -73,19 +72,12 @@ const MaxRelistedKeys = 1 << 16
 // which the sum exceeds the limit (see MaxRelistedKeys), or -1. A transaction must pass this check before it runs or goes into the log,
 // because every server that applies it builds all its results in memory.
 func (s *Store) FirstOpOverListLimit(ops []*wire.TxnOp) int {
-	budget := MaxRelistedKeys // how many keys the remaining operations may still list
-	addedStoreSize := false   // the number of keys in the store is added to the budget only if the budget proves too small
+	budget := s.KVSCount("") + MaxRelistedKeys // how many keys the remaining operations may still list
 	for i, op := range ops {
 		if op == nil || op.KV == nil || op.KV.Verb != wire.KVGetTree {
 			continue
 		}
-		n := s.KVSCount(op.KV.DirEnt.Key, budget)
-		if n > budget && !addedStoreSize {
-			budget += s.KVSCount("", math.MaxInt)
-			addedStoreSize = true
-			n = s.KVSCount(op.KV.DirEnt.Key, budget) // the first count may have stopped at the old budget
-		}
-		budget -= n
+		budget -= s.KVSCount(op.KV.DirEnt.Key)
 		if budget < 0 {
 			return i
 		}
@@ -216,7 +208,7 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 	switch op.Verb {
 	case wire.KVGetTree:
 		results := []*wire.TxnResult{}
-		for e := range w.keys().withPrefix(e.Key) {
+		for e := range w.tx.keys.entries.valuesWithPrefix(e.Key) {
 			results = append(results, &wire.TxnResult{KV: e})
 		}
 		return results, nil
