@@ -30,10 +30,9 @@ func (e *API) catalogMethods() []call.Method {
 		call.Unary(e.calls, wire.MethodCatalogListDatacenters, call.Free, e.listDatacenters),
 		call.Read(e.calls, wire.MethodCatalogListNodes,
 			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodes).Within(nodesScope), nil, e.listNodes),
-		// The handler checks the rights, because a filter in the request applies to instances, which the reply does not have.
+		// These two handlers check the rights, because the rights apply to instances, which the replies do not have.
 		call.ReadAs(e.calls, wire.MethodCatalogListServices, call.InHandler.Within(catalogScope), nil, e.listServices),
-		call.Read(e.calls, wire.MethodCatalogServiceList,
-			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Service, acl.Node), call.Shows(hideServiceList)).Within(catalogScope), nil, e.serviceList),
+		call.ReadAs(e.calls, wire.MethodCatalogServiceList, call.InHandler.Within(catalogScope), nil, e.serviceList),
 		call.Read(e.calls, wire.MethodCatalogServiceNodes,
 			call.OnlyIf(seesInstancesOf, readableServiceNodes).Within(instancesScope), requireServiceNameOrAddress, e.serviceNodes),
 		call.Read(e.calls, wire.MethodCatalogAddressOwners, call.Shows(hideOwners), nil, e.addressOwners),
@@ -247,47 +246,55 @@ func (e *API) listServices(
 		reply.Services, reply.SeesNothing = map[string][]string{}, true
 		return 0, filter.Validate[*wire.ServiceNode](req.Filter)
 	}
-	if req.Filter != "" {
-		return e.filteredServices(a, s, ws, req, reply)
+	var idx uint64
+	var hidSome bool
+	var err error
+	if req.Filter == "" {
+		idx, reply.Services, hidSome = readableServices(a, s, ws, req.NodeMetaFilters)
+	} else {
+		idx, reply.Services, err = matchingServices(a, s, ws, req)
+		hidSome = !req.HasConditions() && hasHiddenInstance(a, s)
 	}
-	idx, services := s.Services(ws, req.NodeMetaFilters)
-	if services == nil {
-		services = map[string][]string{}
-	}
-	reply.Services = services
 	// If the request selects nodes by their metadata (HasConditions), this flag would let the caller guess the metadata of hidden nodes.
-	reply.ResultsFilteredByACLs = hideServices(a, reply) && !req.HasConditions()
-	return idx, nil
-}
-
-// filteredServices lists the services whose instances match the filter of the request, with
-// the tags of these instances.
-func (e *API) filteredServices(
-	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServices,
-) (uint64, error) {
-	idx, instances := allInstances(s, ws, req.NodeMetaFilters)
-	instances, hidSome := call.Keep(a, instances, seesServiceNode)
 	reply.ResultsFilteredByACLs = hidSome && !req.HasConditions()
-	instances, err := filter.List(req.Filter, instances) // filter after the ACL check: see call.Filters
-	if err != nil {
-		return 0, err
-	}
-	reply.Services = map[string][]string{}
-	for _, instance := range instances {
-		tags := append(orEmpty(reply.Services[instance.ServiceName]), instance.ServiceTags...)
-		slices.Sort(tags)
-		reply.Services[instance.ServiceName] = slices.Compact(tags)
-	}
-	return idx, nil
+	return idx, err
 }
 
-func (e *API) serviceList(s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServiceList) (uint64, error) {
-	idx, services := s.Services(ws, req.NodeMetaFilters)
-	reply.Services = make([]wire.ServiceName, 0, len(services))
-	for name := range services {
+// matchingServices lists the services whose instances match the filter of the request, with the tags of these instances.
+func matchingServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest) (uint64, map[string][]string, error) {
+	matches, err := filter.Matcher[*wire.ServiceNode](req.Filter)
+	if err != nil {
+		return 0, nil, err
+	}
+	selection := readableInstancesOf(a) // the store calls Matches after the ACL check: see call.Filters
+	selection.Matches = func(n *wire.ServiceNode) (ok bool) {
+		if err == nil {
+			ok, err = matches(n)
+		}
+		return ok
+	}
+	catalogIndex := s.CatalogIndex(ws)
+	idx, services := s.Services(ws, req.NodeMetaFilters, selection)
+	return max(idx, catalogIndex), services, err
+}
+
+// serviceList is like listServices, without tags and without a filter.
+func (e *API) serviceList(
+	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest, reply *wire.IndexedServiceList,
+) (uint64, error) {
+	reply.Services = []wire.ServiceName{}
+	if !a.SeesSome(acl.Service, acl.Node) {
+		reply.SeesNothing = true
+		return 0, nil
+	}
+	idx, services, hidSome := readableServices(a, s, ws, req.NodeMetaFilters)
+	for _, name := range slices.Sorted(maps.Keys(services)) {
 		reply.Services = append(reply.Services, wire.ServiceName{Name: name})
 	}
-	slices.SortFunc(reply.Services, func(a, b wire.ServiceName) int { return cmp.Compare(a.Name, b.Name) })
+	if hidSome { // a hidden tag does not count here
+		_, all := s.Services(nil, nil, nil)
+		reply.ResultsFilteredByACLs = len(services) < len(all)
+	}
 	return idx, nil
 }
 
@@ -297,8 +304,7 @@ func (e *API) serviceNodes(
 	var idx uint64
 	var nodes []*wire.ServiceNode
 	if req.ServiceAddress != "" { // as in Consul, the name and the tags are ignored then
-		idx, nodes = allInstances(s, ws, req.NodeMetaFilters)
-		nodes = slices.DeleteFunc(nodes, func(n *wire.ServiceNode) bool { return n.ServiceAddress != req.ServiceAddress })
+		idx, nodes = s.ServiceNodesAt(ws, req.ServiceAddress, req.NodeMetaFilters)
 	} else {
 		idx, nodes = s.ServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
 	}
@@ -336,18 +342,6 @@ func tagsOf(req *wire.ServiceSpecificRequest) []string {
 		return []string{req.ServiceTag}
 	}
 	return req.ServiceTags
-}
-
-// allInstances returns all instances of all services on nodes that have the given metadata.
-func allInstances(s *state.Store, ws state.WatchSet, meta map[string]string) (uint64, []*wire.ServiceNode) {
-	idx, instances := s.ServiceDump(ws)
-	out := make([]*wire.ServiceNode, 0, len(instances))
-	for _, instance := range instances {
-		if instance.Node != nil && instance.Service != nil && wire.HasMeta(instance.Node.Meta, meta) {
-			out = append(out, state.ServiceNode(instance.Node, instance.Service))
-		}
-	}
-	return idx, out
 }
 
 // nodeName returns the name of the node that a request gives by its name or its ID. A name wins over an ID. An ID is not

@@ -36,40 +36,23 @@ func nearestFirst[T any](s *state.Store, dc string, src wire.QuerySource, list [
 	if src.NearNode() == "" || len(list) < 2 || inOtherDatacenter {
 		return list
 	}
-	origin := coordinateOf(s, src.Node) // nil for a node that has just joined
+	origin := s.CoordinateOf(src.Node) // nil for a node that has just joined
 	type measured struct {
 		distance float64
-		element  T
+		position int
 	}
-	distanceByNode := map[string]float64{}
 	measurements := make([]measured, len(list))
 	for i, element := range list {
-		name := nodeOf(element)
-		d, known := distanceByNode[name]
-		if !known {
-			d = distance(origin, coordinateOf(s, name))
-			if wire.SameName(name, src.Node) {
-				d = -1 // the estimated distance of a node from itself is not 0
-			}
-			distanceByNode[name] = d
+		d := -1.0 // the estimated distance of a node from itself is not 0
+		if name := nodeOf(element); !wire.SameName(name, src.Node) {
+			d = distance(origin, s.CoordinateOf(name))
 		}
-		measurements[i] = measured{d, element}
+		measurements[i] = measured{d, i}
 	}
-	slices.SortStableFunc(measurements, func(a, b measured) int { return cmp.Compare(a.distance, b.distance) })
+	slices.SortFunc(measurements, func(a, b measured) int { return cmp.Or(cmp.Compare(a.distance, b.distance), a.position-b.position) })
 	out := make([]T, len(measurements))
 	for i, m := range measurements {
-		out[i] = m.element
+		out[i] = list[m.position]
 	}
 	return out
-}
-
-// coordinateOf returns a node's coordinate, or nil if it has none.
-func coordinateOf(s *state.Store, node string) *coordinate.Coordinate {
-	_, all := s.NodeCoordinates(nil, node)
-	for _, c := range all {
-		if c.Segment == "" {
-			return c.Coord
-		}
-	}
-	return nil
 }

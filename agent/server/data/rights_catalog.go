@@ -2,10 +2,10 @@ package data
 
 import (
 	"maps"
-	"slices"
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
@@ -67,58 +67,59 @@ func seesInstancesOf(a *call.Asker, req *wire.ServiceSpecificRequest) bool {
 	return a.May(acl.Service, req.ServiceName, acl.Read) && a.SeesSome(acl.Node)
 }
 
-// servicesOnVisibleNodes returns the services that have an instance on a node that the caller may read, with the
-// tags of these instances. It returns nil if the caller may read all nodes.
-func servicesOnVisibleNodes(a *call.Asker) map[string][]string {
-	if a.SeesAll(acl.Node) {
-		return nil
+// readableInstancesOf returns the filter for the instances that the caller may read.
+func readableInstancesOf(a *call.Asker) *state.InstanceFilter {
+	var readable state.InstanceFilter
+	if !a.SeesAll(acl.Service) {
+		readable.Service = func(name string) bool { return a.May(acl.Service, name, acl.Read) }
 	}
-	tagsByService := map[string][]string{}
-	_, instances := allInstances(a.State, nil, nil)
-	for _, i := range instances {
-		if a.May(acl.Node, i.Node, acl.Read) {
-			tagsByService[i.ServiceName] = append(tagsByService[i.ServiceName], i.ServiceTags...)
-		}
+	if !a.SeesAll(acl.Node) {
+		readable.Node = func(name string) bool { return a.May(acl.Node, name, acl.Read) }
 	}
-	return tagsByService
+	return &readable
 }
 
-// hideServices removes the services that the caller may not read, or that run only on nodes that it may not read. It also
-// removes the tags that only the instances on such nodes have.
-func hideServices(a *call.Asker, r *wire.IndexedServices) bool {
+// readableServices is like state.Store.Services, for the instances that the caller may read. hidSome reports whether the list lacks a
+// name or a tag for that reason. It is always false with nodeMeta.
+func readableServices(
+	a *call.Asker, s *state.Store, ws state.WatchSet, nodeMeta map[string]string,
+) (idx uint64, services map[string][]string, hidSome bool) {
+	readable := readableInstancesOf(a)
+	if len(nodeMeta) > 0 {
+		idx, services = s.Services(ws, nodeMeta, readable)
+		return idx, services, false
+	}
+	idx, services = s.Services(ws, nil, nil) // the store caches this list
+	if readable.Node == nil && readable.Service == nil {
+		return idx, services, false
+	}
+	total := countNamesAndTags(services)
+	if readable.Node != nil {
+		idx, services = s.Services(nil, nil, readable)
+	} else {
+		maps.DeleteFunc(services, func(name string, _ []string) bool { return !readable.Service(name) })
+	}
+	return idx, services, countNamesAndTags(services) < total
+}
+
+func countNamesAndTags(services map[string][]string) (n int) {
+	for _, tags := range services {
+		n += 1 + len(tags)
+	}
+	return n
+}
+
+// hasHiddenInstance reports whether the catalog has an instance that the caller may not read.
+func hasHiddenInstance(a *call.Asker, s *state.Store) bool {
 	if a.SeesAll(acl.Service, acl.Node) {
 		return false
 	}
-	visible := servicesOnVisibleNodes(a)
-	hasHiddenNodes := visible != nil
-	readable := make(map[string][]string, len(r.Services))
-	hidSome := false
-	for name, tags := range r.Services {
-		visibleTags, found := visible[name]
-		onlyOnHiddenNodes := hasHiddenNodes && !found
-		if onlyOnHiddenNodes || !a.May(acl.Service, name, acl.Read) {
-			hidSome = true
-			continue
+	for i := range s.AllInstances() {
+		if !a.May(acl.Node, i.Node, acl.Read) || !a.May(acl.Service, i.Service.Service, acl.Read) {
+			return true
 		}
-		if hasHiddenNodes {
-			var hidTags bool
-			tags, hidTags = call.Keep(a, tags, func(_ *call.Asker, tag string) bool { return slices.Contains(visibleTags, tag) })
-			hidSome = hidSome || hidTags
-		}
-		readable[name] = tags
 	}
-	r.Services = readable
-	return hidSome
-}
-
-func hideServiceList(a *call.Asker, r *wire.IndexedServiceList) (hidSome bool) {
-	visible := servicesOnVisibleNodes(a)
-	r.Services, hidSome = call.Keep(a, r.Services, func(a *call.Asker, s wire.ServiceName) bool {
-		_, found := visible[s.Name]
-		onVisibleNode := visible == nil || found
-		return onVisibleNode && a.May(acl.Service, s.Name, acl.Read)
-	})
-	return hidSome
+	return false
 }
 
 // hideOwners removes the owners of an address (the node or the services that have it) that the caller may not read. It always

@@ -143,7 +143,7 @@ type stateSize struct {
 }
 
 func (c *stateSize) update(s *state.Store) {
-	catalog := s.CatalogIndex()
+	catalog := s.CatalogIndex(nil)
 	if s.ID() != c.store || catalog != c.catalogIndex {
 		_, c.usage = s.Usage(nil)
 	}

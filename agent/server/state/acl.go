@@ -3,7 +3,9 @@ package state
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"iter"
 	"slices"
+	"strings"
 	"time"
 
 	"lictor/rpc/wire"
@@ -107,12 +109,27 @@ func (s *Store) ACLTokens(ws WatchSet, r *wire.ACLListRequest) (uint64, []*wire.
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, string(tableTokens), string(tablePolicies), string(tableRoles))
 	now, tokens := time.Now(), []*wire.ACLToken{}
-	for t := range tableTokens.list(tx, byID) {
+	for t := range candidateTokens(tx, r) {
 		if !t.Expired(now) && selectsToken(r, t) {
 			tokens = append(tokens, tokenWithNames(tx, t))
 		}
 	}
 	return idx, tokens
+}
+
+// candidateTokens returns the tokens that meet one of the conditions of a request, ordered by accessor ID.
+func candidateTokens(tx *revision, r *wire.ACLListRequest) iter.Seq[*wire.ACLToken] {
+	switch {
+	case r.Policy != "":
+		return tableTokens.list(tx, byLink, linkToPolicy, fold(r.Policy))
+	case r.Role != "":
+		return tableTokens.list(tx, byLink, linkToRole, fold(r.Role))
+	case r.ServiceName != "":
+		return tableTokens.list(tx, byLink, linkToService, fold(r.ServiceName))
+	case r.AuthMethod != "":
+		return tableTokens.list(tx, byMethod, r.AuthMethod)
+	}
+	return tableTokens.list(tx, byID)
 }
 
 // selectsToken reports whether a token meets all conditions of a request.
@@ -142,12 +159,15 @@ func (s *Store) ACLPolicies(ws WatchSet) (uint64, []*wire.ACLPolicy) {
 func (s *Store) ACLRoles(ws WatchSet, policy string) (uint64, []*wire.ACLRole) {
 	tx := s.read(ws)
 	idx := lastIndex(tx, ws, string(tableRoles), string(tablePolicies))
-	roles := []*wire.ACLRole{}
-	for r := range tableRoles.list(tx, byName) {
-		if policy == "" || hasLink(r.Policies, policy) {
-			roles = append(roles, roleWithNames(tx, r))
-		}
+	selected := tableRoles.list(tx, byName)
+	if policy != "" {
+		selected = tableRoles.list(tx, byLink, linkToPolicy, fold(policy))
 	}
+	roles := []*wire.ACLRole{}
+	for r := range selected {
+		roles = append(roles, roleWithNames(tx, r))
+	}
+	slices.SortFunc(roles, func(a, b *wire.ACLRole) int { return strings.Compare(a.Name, b.Name) })
 	return idx, roles
 }
 

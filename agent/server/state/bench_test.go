@@ -144,7 +144,7 @@ func BenchmarkLargeStore(b *testing.B) {
 		{"all checks", func(uint64) error { s.ChecksInState(nil, "any", nil); return nil }},
 		{"checks by node-meta", func(uint64) error { s.ChecksInState(nil, "any", serial); return nil }},
 		{"nodes by node-meta", func(uint64) error { s.Nodes(nil, serial); return nil }},
-		{"services by node-meta", func(uint64) error { s.Services(nil, serial); return nil }},
+		{"services by node-meta", func(uint64) error { s.Services(nil, serial, nil); return nil }},
 		{"folders", func(uint64) error { s.KVSListKeys(nil, "app/", "/", nil); return nil }},
 		{"tokens by policy", func(uint64) error { s.ACLTokens(nil, &wire.ACLListRequest{Policy: uuid(1)}); return nil }},
 	} {

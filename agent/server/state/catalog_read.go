@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"lictor/rpc/wire"
 )
@@ -16,8 +17,35 @@ import (
 
 // Nodes returns the nodes that have all key-value pairs of meta, ordered by name.
 func (s *Store) Nodes(ws WatchSet, meta map[string]string) (uint64, []*wire.Node) {
-	idx, nodes := tableNodes.all(s, ws, byID)
-	return idx, slices.DeleteFunc(nodes, func(n *wire.Node) bool { return !wire.HasMeta(n.Meta, meta) })
+	tx := s.read(ws)
+	nodes, _ := nodesWithMeta(tx, meta)
+	return lastIndex(tx, ws, scopeNodes), collect(nodes)
+}
+
+// nodesWithMeta returns the nodes that have all pairs of meta, ordered by name. It visits only the nodes that have the rarest of the
+// pairs, and also returns their number.
+func nodesWithMeta(tx *revision, meta map[string]string) (nodes iter.Seq[*wire.Node], visited int) {
+	candidates, visited := tableNodes.list(tx, byID), tableNodes.count(tx, byID)
+	for k, v := range meta {
+		if n := tableNodes.count(tx, byMeta, k, v); n < visited {
+			candidates, visited = tableNodes.list(tx, byMeta, k, v), n
+		}
+	}
+	return func(yield func(*wire.Node) bool) {
+		candidates(func(n *wire.Node) bool { return !wire.HasMeta(n.Meta, meta) || yield(n) })
+	}, visited
+}
+
+// fewNodesWithMeta decides how a read finds those of its objects that are on nodes with some metadata. If there are far fewer such
+// nodes than objects, it returns the nodes, and the read starts from them. Otherwise it returns nil, and the read tests each object.
+func fewNodesWithMeta(tx *revision, meta map[string]string, objects int) iter.Seq[*wire.Node] {
+	if len(meta) == 0 {
+		return nil
+	}
+	if nodes, visited := nodesWithMeta(tx, meta); 4*visited < objects {
+		return nodes
+	}
+	return nil
 }
 
 // Node returns the node with this name, or nil if there is none.
@@ -46,6 +74,9 @@ func (s *Store) Instances(service string) iter.Seq[*Instance] {
 	return tableServices.list(s.read(nil), byName, fold(service))
 }
 
+// AllInstances returns the instances of all services.
+func (s *Store) AllInstances() iter.Seq[*Instance] { return tableServices.list(s.read(nil), byID) }
+
 // AddressOwners returns the name of the node that has the address. If there is none, it
 // returns the names of the services that have the address, each once.
 func (s *Store) AddressOwners(ws WatchSet, addr netip.Addr) (idx uint64, node string, services []string) {
@@ -63,45 +94,108 @@ func (s *Store) AddressOwners(ws WatchSet, addr netip.Addr) (idx uint64, node st
 	return idx, "", services
 }
 
-// Services returns the names of the services on nodes that have all pairs of nodeMeta. Each
-// name has the tags of all its instances.
-func (s *Store) Services(ws WatchSet, nodeMeta map[string]string) (uint64, map[string][]string) {
-	tx := s.read(ws)
-	sc := tableIndex.watch(tx, ws, byID, scopeNames)
-	if sc == nil {
-		return 0, map[string][]string{}
-	}
-	if len(nodeMeta) > 0 {
-		return max(sc.Index, lastIndex(tx, ws, scopeNodes)), services(tx, nodeMeta)
-	}
-	all := cachedView(sc, func() map[string][]string { return services(tx, nil) })
-	return sc.Index, maps.Clone(all)
+// InstanceFilter selects instances. Its functions are called in the order of the fields, each only if the instance has passed so far.
+// A nil function passes all.
+type InstanceFilter struct {
+	Service, Node func(name string) bool
+	Matches       func(*wire.ServiceNode) bool // must not keep its argument
 }
 
-// services computes the result of Store.Services. The tags of each name are sorted, and have no duplicates.
-func services(tx *revision, nodeMeta map[string]string) map[string][]string {
-	tagsByService := map[string][]string{}
-	// The instances of one node are adjacent, so the metadata of each node is compared only once.
-	node, nodeMatches := "", true
-	for i := range tableServices.list(tx, byID) {
-		if len(nodeMeta) > 0 && i.Node != node {
-			node, nodeMatches = i.Node, wire.HasMeta(tableNodes.get(tx, byID, fold(i.Node)).Meta, nodeMeta)
-		}
-		if !nodeMatches {
-			continue
-		}
-		tags := tagsByService[i.Service.Service]
-		if tags == nil {
-			tags = []string{}
-		}
-		for _, t := range i.Service.Tags {
-			if position, isListed := slices.BinarySearch(tags, t); !isListed {
-				tags = slices.Insert(tags, position, t)
-			}
-		}
-		tagsByService[i.Service.Service] = tags
+// Services returns the names of the services on nodes that have all pairs of nodeMeta. Each name has the tags of its instances,
+// sorted and without duplicates. If filter is not nil, only the instances that it selects count.
+//
+// The index and the watches cover the names and the tags of instances. A filter that reads more needs those of CatalogIndex too.
+func (s *Store) Services(ws WatchSet, nodeMeta map[string]string, filter *InstanceFilter) (uint64, map[string][]string) {
+	tx := s.read(ws)
+	sc := tableIndex.watch(tx, ws, byID, scopeNames)
+	switch {
+	case sc == nil:
+		return 0, map[string][]string{}
+	case len(nodeMeta) > 0:
+		return max(sc.Index, lastIndex(tx, ws, scopeNodes)), services(tx, nodeMeta, filter)
+	case filter != nil:
+		return sc.Index, services(tx, nil, filter)
 	}
-	return tagsByService
+	return sc.Index, maps.Clone(cachedView(sc, func() map[string][]string { return services(tx, nil, nil) }))
+}
+
+// services computes the result of Store.Services.
+func services(tx *revision, nodeMeta map[string]string, filter *InstanceFilter) map[string][]string {
+	list := serviceList{tx: tx, nodeMeta: nodeMeta, tags: map[string][]string{}}
+	if filter != nil {
+		list.filter = *filter
+	}
+	if nodes := fewNodesWithMeta(tx, nodeMeta, tableNodes.count(tx, byID)); nodes != nil {
+		for i := range tableServices.listOnNodes(tx, nodes, byID) {
+			list.offer(i)
+		}
+	} else {
+		tx.rows(schema.index(string(tableServices), byTags)).skim("", func(k string, r *row) (skip string) {
+			if !list.offer(r.obj.(*Instance)) {
+				return ""
+			}
+			return k[:strings.Index(k, endOfPart)+len(endOfPart)+tagsHashSize]
+		})
+	}
+	for name, tags := range list.tags {
+		slices.Sort(tags)
+		if distinct := slices.Compact(tags); len(distinct) < len(tags) {
+			list.tags[name] = slices.Clone(distinct)
+		}
+	}
+	return list.tags
+}
+
+// serviceList collects the result of Store.Services.
+type serviceList struct {
+	tx       *revision
+	nodeMeta map[string]string
+	filter   InstanceFilter
+	argument wire.ServiceNode // for filter.Matches
+	tags     map[string][]string
+}
+
+// offer adds an instance if it is selected. It returns true if further instances with the same name and tags would change nothing.
+func (l *serviceList) offer(i *Instance) (settled bool) {
+	name := i.Service.Service
+	if l.filter.Service != nil && !l.filter.Service(name) {
+		return true
+	}
+	if l.filter.Node != nil && !l.filter.Node(i.Node) {
+		return false
+	}
+	if len(l.nodeMeta) > 0 || l.filter.Matches != nil {
+		node := nodeOf(l.tx, i)
+		l.argument = serviceNode(node, i.Service)
+		if !wire.HasMeta(node.Meta, l.nodeMeta) || l.filter.Matches != nil && !l.filter.Matches(&l.argument) {
+			return false
+		}
+	}
+	tags, isListed := l.tags[name]
+	if !isListed {
+		tags = []string{}
+	}
+	l.tags[name] = append(tags, i.Service.Tags...)
+	return true
+}
+
+func nodeOf(tx *revision, i *Instance) *wire.Node { return tableNodes.get(tx, byID, fold(i.Node)) }
+
+// instanceView returns the results of build for the instances of a service, ordered by node. The caller must not change the list,
+// which is cached in sc. The list may leave out instances on nodes that lack a pair of nodeMeta.
+func instanceView[T any](tx *revision, sc *scope, name string, nodeMeta map[string]string, build func(*revision, *Instance) T) []T {
+	buildAll := func(instances iter.Seq[*Instance]) (out []T) {
+		for i := range instances {
+			out = append(out, build(tx, i))
+		}
+		return out
+	}
+	if len(nodeMeta) > 0 {
+		if nodes := fewNodesWithMeta(tx, nodeMeta, tableServices.count(tx, byName, name)); nodes != nil {
+			return buildAll(tableServices.listOnNodes(tx, nodes, byName, name))
+		}
+	}
+	return cachedView(sc, func() []T { return buildAll(tableServices.list(tx, byName, name)) })
 }
 
 // cachedView returns the result of compute, and caches it in sc for later reads. compute must read from the revision in
@@ -129,12 +223,7 @@ func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMet
 	if sc == nil {
 		return idx, []*wire.ServiceNode{}
 	}
-	all := cachedView(sc, func() (out []*wire.ServiceNode) {
-		for i := range tableServices.list(tx, byName, name) {
-			out = append(out, ServiceNode(tableNodes.get(tx, byID, fold(i.Node)), i.Service))
-		}
-		return out
-	})
+	all := instanceView(tx, sc, name, nodeMeta, withNode)
 	if len(tags) == 0 && len(nodeMeta) == 0 {
 		return idx, slices.Clone(all)
 	}
@@ -147,14 +236,36 @@ func (s *Store) ServiceNodes(ws WatchSet, service string, tags []string, nodeMet
 	return idx, out
 }
 
-// ServiceNode combines an instance and its node into one object. It has the indexes of the
+// ServiceNodesAt returns the instances whose service address is spelled like address, on nodes that have all pairs of nodeMeta. They
+// are ordered by service, and then by node.
+func (s *Store) ServiceNodesAt(ws WatchSet, address string, nodeMeta map[string]string) (uint64, []*wire.ServiceNode) {
+	tx := s.read(ws)
+	candidates := tableServices.list(tx, byID)
+	if ip, err := netip.ParseAddr(address); err == nil {
+		candidates = tableServices.list(tx, byAddress, ip.Unmap().WithZone("").String())
+	}
+	out := []*wire.ServiceNode{}
+	for i := range candidates {
+		if i.Service.Address == address && wire.HasMeta(nodeOf(tx, i).Meta, nodeMeta) {
+			out = append(out, withNode(tx, i))
+		}
+	}
+	slices.SortStableFunc(out, func(a, b *wire.ServiceNode) int { return strings.Compare(fold(a.ServiceName), fold(b.ServiceName)) })
+	return lastIndex(tx, ws, scopeNodes, scopeServices), out
+}
+
+func withNode(tx *revision, i *Instance) *wire.ServiceNode {
+	return new(serviceNode(nodeOf(tx, i), i.Service))
+}
+
+// serviceNode combines an instance and its node into one object. It has the indexes of the
 // instance.
-func ServiceNode(n *wire.Node, svc *wire.NodeService) *wire.ServiceNode {
+func serviceNode(n *wire.Node, svc *wire.NodeService) wire.ServiceNode {
 	meta := svc.Meta
 	if meta == nil {
 		meta = noMeta
 	}
-	return &wire.ServiceNode{
+	return wire.ServiceNode{
 		ID: n.ID, Node: n.Node, Address: n.Address, Datacenter: n.Datacenter, TaggedAddresses: n.TaggedAddresses,
 		NodeMeta: n.Meta, ServiceKind: svc.Kind, ServiceID: svc.ID, ServiceName: svc.Service, ServiceTags: svc.Tags,
 		ServiceAddress: svc.Address, ServiceTaggedAddresses: svc.TaggedAddresses, ServiceWeights: svc.WeightsOrDefault(),
@@ -270,7 +381,9 @@ var meshKinds = []string{
 }
 
 // CatalogIndex returns the index of the last change of the nodes and services.
-func (s *Store) CatalogIndex() uint64 { return lastIndex(s.read(nil), nil, scopeNodes, scopeServices) }
+func (s *Store) CatalogIndex(ws WatchSet) uint64 {
+	return lastIndex(s.read(ws), ws, scopeNodes, scopeServices)
+}
 
 // Usage counts nodes and services.
 func (s *Store) Usage(ws WatchSet) (uint64, wire.ServiceUsage) {
@@ -279,9 +392,7 @@ func (s *Store) Usage(ws WatchSet) (uint64, wire.ServiceUsage) {
 	for _, k := range meshKinds {
 		u.ConnectServiceInstances[k] = 0
 	}
-	for range tableNodes.list(tx, byID) {
-		u.Nodes++
-	}
+	u.Nodes = tableNodes.count(tx, byID)
 	prev := "" // the instances come ordered by service, so each change of the name is a new service
 	for i := range tableServices.list(tx, byName) {
 		if name := fold(i.Service.Service); u.ServiceInstances == 0 || name != prev {

@@ -174,11 +174,11 @@ func TestServiceFilters(t *testing.T) {
 	if _, again := s.CheckServiceNodes(nil, "web", nil, nil); again[0].Node == nil {
 		t.Error("a caller has changed the store")
 	}
-	_, names := s.Services(nil, nil)
+	_, names := s.Services(nil, nil, nil)
 	if want := map[string][]string{"web": {"Blue", "green", "v1"}, "db": {}}; !maps.EqualFunc(names, want, slices.Equal) {
 		t.Errorf("%v", names)
 	}
-	if _, names := s.Services(nil, map[string]string{"rack": "1"}); len(names) != 1 {
+	if _, names := s.Services(nil, map[string]string{"rack": "1"}, nil); len(names) != 1 {
 		t.Errorf("%v", names)
 	}
 	if _, dump := s.ServiceDumpOfKind(nil, "connect-proxy"); len(dump) != 0 {

@@ -49,6 +49,14 @@ func (s *Store) Coordinates(ws WatchSet) (uint64, []*wire.Coordinate) {
 	return idx, out
 }
 
+// CoordinateOf returns the coordinate of a node in the default segment, or nil if it has none.
+func (s *Store) CoordinateOf(node string) *coordinate.Coordinate {
+	if c := tableCoordinates.get(s.read(nil), byID, fold(node), ""); c != nil {
+		return c.Coordinate.Coord
+	}
+	return nil
+}
+
 // NodeCoordinates returns the coordinates of a node, one for each segment.
 func (s *Store) NodeCoordinates(ws WatchSet, node string) (uint64, []*wire.Coordinate) {
 	tx := s.read(ws)

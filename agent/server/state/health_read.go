@@ -57,9 +57,15 @@ func (s *Store) FailingChecks(ws WatchSet) (uint64, []*wire.HealthCheck) {
 
 // checksOf returns the checks that a lookup in an index finds, on nodes that have all pairs of nodeMeta. It never returns nil.
 func checksOf(tx *revision, nodeMeta map[string]string, index string, args ...string) []*wire.HealthCheck {
+	if len(nodeMeta) == 0 {
+		return collect(tableChecks.list(tx, index, args...))
+	}
+	if nodes := fewNodesWithMeta(tx, nodeMeta, tableChecks.count(tx, index, args...)); nodes != nil {
+		return collect(tableChecks.listOnNodes(tx, nodes, index, args...))
+	}
 	out := []*wire.HealthCheck{}
 	for c := range tableChecks.list(tx, index, args...) {
-		if len(nodeMeta) == 0 || wire.HasMeta(tableNodes.get(tx, byID, fold(c.Node)).Meta, nodeMeta) {
+		if wire.HasMeta(tableNodes.get(tx, byID, fold(c.Node)).Meta, nodeMeta) {
 			out = append(out, c)
 		}
 	}
@@ -88,12 +94,7 @@ func (s *Store) CheckServiceNodes(
 	if sc == nil {
 		return idx, []wire.CheckServiceNode{}
 	}
-	all := cachedView(sc, func() (out []wire.CheckServiceNode) {
-		for i := range tableServices.list(tx, byName, name) {
-			out = append(out, withChecks(tx, i))
-		}
-		return slices.Clip(out)
-	})
+	all := instanceView(tx, sc, name, nodeMeta, withChecks)
 	if len(tags) == 0 && len(nodeMeta) == 0 {
 		return idx, slices.Clone(all)
 	}
@@ -109,9 +110,8 @@ func (s *Store) CheckServiceNodes(
 // withChecks returns an instance with its node, the checks of the node (whose service ID is ""), and its own checks.
 func withChecks(tx *revision, i *Instance) wire.CheckServiceNode {
 	node := fold(i.Node)
-	n := wire.CheckServiceNode{Node: tableNodes.get(tx, byID, node), Service: i.Service}
-	n.Checks = append(checksOf(tx, nil, byService, node, ""), checksOf(tx, nil, byService, node, fold(i.Service.ID))...)
-	return n
+	checks := slices.AppendSeq(checksOf(tx, nil, byService, node, ""), tableChecks.list(tx, byService, node, fold(i.Service.ID)))
+	return wire.CheckServiceNode{Node: nodeOf(tx, i), Service: i.Service, Checks: checks}
 }
 
 // ServiceDump returns all instances of all services, each with its node and the checks of

@@ -20,10 +20,10 @@ var queries = map[string]func(*state.Store, state.WatchSet) (uint64, any){
 	"nodes with meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, []*wire.Node) { return s.Nodes(ws, metaX) }),
 	"node a":          q1(func(s *state.Store, ws state.WatchSet) (uint64, *wire.Node) { return s.Node(ws, "A") }),
 	"services": q1(func(s *state.Store, ws state.WatchSet) (uint64, map[string][]string) {
-		return s.Services(ws, nil)
+		return s.Services(ws, nil, nil)
 	}),
 	"services of meta": q1(func(s *state.Store, ws state.WatchSet) (uint64, map[string][]string) {
-		return s.Services(ws, metaX)
+		return s.Services(ws, metaX, nil)
 	}),
 	"who has an address": q1(func(s *state.Store, ws state.WatchSet) (uint64, []string) {
 		idx, node, services := s.AddressOwners(ws, netip.MustParseAddr("10.0.0.1"))

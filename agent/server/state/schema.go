@@ -1,6 +1,7 @@
 package state
 
 import (
+	"crypto/sha256"
 	"net/netip"
 	"slices"
 	"strings"
@@ -53,6 +54,9 @@ const (
 	bySecret       = "secret"  // SHA-256 of the secret
 	byExpiry       = "expiry"
 	byMethod       = "method"
+	byMeta         = "meta"   // nodes, by each pair of their metadata
+	byTags         = "tags"   // instances, by the unchanged name of their service and their list of tags
+	byLink         = "link"   // tokens and roles, by their policies, roles and service identities
 	byFolded       = "folded" // the name in lower case, followed by the unchanged name
 )
 
@@ -169,6 +173,46 @@ func checkKeys(s *wire.Session) (keys []string) {
 	return keys
 }
 
+// metaKeys returns the keys of a node in the index byMeta.
+func metaKeys(n *wire.Node) []string {
+	keys := make([]string, 0, len(n.Meta))
+	for k, v := range n.Meta {
+		keys = append(keys, key(k, v))
+	}
+	return keys
+}
+
+// tagsHashSize is the length of the hash that stands for a list of tags, which can be long, in the index byTags.
+const tagsHashSize = 16
+
+// tagsKey returns the key of an instance in the index byTags.
+func tagsKey(i *Instance) string {
+	sum := sha256.Sum256([]byte(key(i.Service.Tags...)))
+	return key(i.Service.Service) + string(sum[:tagsHashSize])
+}
+
+// The first part of a key in the index byLink.
+const (
+	linkToPolicy  = "p"
+	linkToRole    = "r"
+	linkToService = "s"
+)
+
+// linkKeys returns the keys of a token or a role in the index byLink.
+func linkKeys(policies, roles []wire.ACLLink, services []string) []string {
+	keys := make([]string, 0, len(policies)+len(roles)+len(services))
+	for _, l := range policies {
+		keys = append(keys, key(linkToPolicy, fold(l.ID)))
+	}
+	for _, l := range roles {
+		keys = append(keys, key(linkToRole, fold(l.ID)))
+	}
+	for _, name := range services {
+		keys = append(keys, key(linkToService, fold(name)))
+	}
+	return keys
+}
+
 // nonUnique returns an index in which several objects may have the same key. keyOf returns the key of an object.
 func nonUnique[T any](name string, keyOf func(T) string) *indexSchema {
 	return &indexSchema{name: name, keyOf: func(obj any) string { return keyOf(obj.(T)) }}
@@ -226,12 +270,14 @@ func defineTables() *storeSchema {
 		unique(byID, func(n *wire.Node) string { return key(fold(n.Node)) }),
 		unique(byUUID, func(n *wire.Node) string { return keyIf(n.ID != "", fold(n.ID)) }),
 		nonUnique(byAddress, func(n *wire.Node) string { return addressKey(n.Address) }),
+		multiple(byMeta, metaKeys),
 		nonUnique(byReversedName, func(n *wire.Node) string {
 			return keyIf(strings.Contains(n.Node, "."), reversed(fold(n.Node)))
 		}).withArgKey(rawKey))
 	tableServices.define(s,
 		unique(byID, func(i *Instance) string { return key(fold(i.Node), fold(i.Service.ID), i.Service.ID) }),
 		nonUnique(byName, func(i *Instance) string { return key(fold(i.Service.Service)) }),
+		nonUnique(byTags, tagsKey),
 		nonUnique(byAddress, func(i *Instance) string { return addressKey(i.Service.Address) }))
 	tableChecks.define(s,
 		unique(byID, func(c *wire.HealthCheck) string { return key(fold(c.Node), fold(c.CheckID), c.CheckID) }),
@@ -264,6 +310,7 @@ func defineTables() *storeSchema {
 		unique(byID, func(t *wire.ACLToken) string { return key(fold(t.AccessorID)) }),
 		unique(bySecret, func(t *wire.ACLToken) string { return secretKey(t.SecretID) }).withArgKey(secretKey),
 		nonUnique(byMethod, func(t *wire.ACLToken) string { return keyIf(t.AuthMethod != "", t.AuthMethod) }),
+		multiple(byLink, func(t *wire.ACLToken) []string { return linkKeys(t.Policies, t.Roles, t.ServiceNames()) }),
 		nonUnique(byExpiry, expiryKey))
 	tablePolicies.define(s,
 		unique(byID, func(p *wire.ACLPolicy) string { return key(fold(p.ID)) }),
@@ -272,6 +319,7 @@ func defineTables() *storeSchema {
 	tableRoles.define(s,
 		unique(byID, func(r *wire.ACLRole) string { return key(fold(r.ID)) }),
 		unique(byName, func(r *wire.ACLRole) string { return key(r.Name) }),
+		multiple(byLink, func(r *wire.ACLRole) []string { return linkKeys(r.Policies, nil, nil) }),
 		unique(byFolded, func(r *wire.ACLRole) string { return key(fold(r.Name), r.Name) }))
 	tableMethods.define(s, unique(byID, func(m *wire.ACLAuthMethod) string { return key(m.Name) }))
 	tableRules.define(s,

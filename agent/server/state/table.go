@@ -3,6 +3,7 @@ package state
 import (
 	"iter"
 	"slices"
+	"strings"
 
 	"lictor/rpc/wire"
 )
@@ -57,6 +58,28 @@ func (t table[T]) watchList(tx *revision, ws WatchSet, index string, args ...str
 			ws.addRow(r)
 			if !yield(r.obj.(*T)) {
 				return
+			}
+		}
+	}
+}
+
+// count returns the number of objects that list would return, without visiting them.
+func (t table[T]) count(tx *revision, index string, args ...string) int {
+	x := schema.index(string(t), index)
+	return tx.rows(x).summarize(x.keyOfArgs(args), func(*row) uint64 { return 0 }).count
+}
+
+// listOnNodes returns those objects of list that are on the nodes, by visiting all objects of these nodes. It is for tables
+// whose primary keys begin with the node.
+func (t table[T]) listOnNodes(tx *revision, nodes iter.Seq[*wire.Node], index string, args ...string) iter.Seq[*T] {
+	x := schema.index(string(t), index)
+	prefix := x.keyOfArgs(args)
+	return func(yield func(*T) bool) {
+		for n := range nodes {
+			for obj := range t.list(tx, byID, fold(n.Node)) {
+				if (prefix == "" || strings.HasPrefix(x.keyOf(obj), prefix)) && !yield(obj) {
+					return
+				}
 			}
 		}
 	}
