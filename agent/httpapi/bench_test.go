@@ -111,7 +111,7 @@ func benchInstances(b *testing.B) []wire.CheckServiceNode {
 // BenchmarkEncode measures what package apijson saves.
 func BenchmarkEncode(b *testing.B) {
 	list := benchInstances(b)
-	expect.MeasureCPU(b, func() { apijson.AppendInstances(nil, list, false, wire.DefaultResponseLimit) })
+	expect.MeasureCPU(b, func() { apijson.Instances(list, false).Encode(wire.DefaultResponseLimit) })
 }
 
 func BenchmarkEncodeFloor(b *testing.B) {

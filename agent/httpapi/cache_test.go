@@ -82,8 +82,8 @@ func TestCacheOff(t *testing.T) {
 			}
 		}
 	}
-	if n, _ := a.cache.Size(); n != 0 || f.count("Health.ServiceNodesJSON") != 3 || f.count("Catalog.ListDatacenters") != 3 {
-		t.Errorf("%d entries, %d calls", n, f.count("Health.ServiceNodesJSON"))
+	if n, _ := a.cache.Size(); n != 0 || f.count("Health.ServiceNodes") != 3 || f.count("Catalog.ListDatacenters") != 3 {
+		t.Errorf("%d entries, %d calls", n, f.count("Health.ServiceNodes"))
 	}
 }
 
@@ -119,9 +119,9 @@ func TestCacheAgesAndRecovers(t *testing.T) {
 		if age, err := strconv.Atoi(serveOne(t, a, path).Header.Get("Age")); err != nil || age < 300 {
 			t.Errorf("it is %d s old", age)
 		}
-		before := f.count("Health.ServiceNodesJSON")
+		before := f.count("Health.ServiceNodes")
 		time.Sleep(10 * time.Minute)
-		if n := f.count("Health.ServiceNodesJSON") - before; n > 25 || n < 5 {
+		if n := f.count("Health.ServiceNodes") - before; n > 25 || n < 5 {
 			t.Errorf("%d tries in ten minutes", n)
 		}
 		f.fail(nil)
@@ -141,12 +141,12 @@ func TestCacheAsksAtItsRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{CacheRate: 0.1, CacheBurst: 2})
 		calls := func() int {
-			before := f.count("Health.ServiceNodesJSON")
+			before := f.count("Health.ServiceNodes")
 			for range 1000 { // 100 seconds
 				f.change()
 				time.Sleep(100 * time.Millisecond)
 			}
-			return f.count("Health.ServiceNodesJSON") - before
+			return f.count("Health.ServiceNodes") - before
 		}
 		serveOne(t, a, "/v1/health/service/web?cached")
 		if n := calls(); n < 9 || n > 12 {

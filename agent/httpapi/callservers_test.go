@@ -47,6 +47,9 @@ func TestRequestsToTheServers(t *testing.T) {
 	} {
 		method, path, _ := strings.Cut(row.request, " ")
 		golden{method, path, row.body, 200, ""}.check(t, addr)
+		if _, hasForm := apijson.Forms[row.method]; hasForm {
+			row.want.(wire.ReadRequest).Options().WantJSON = true
+		}
 		if got := lastCall[any](t, f.servers, row.method); !reflect.DeepEqual(got, row.want) {
 			t.Errorf("%s: %s, want %s", row.request, apijson.AppendJSON(nil, got), apijson.AppendJSON(nil, row.want))
 		}

@@ -129,8 +129,8 @@ func (a *cachingAgent) RPC(ctx context.Context, method string, args, reply any) 
 	if err == nil {
 		err = a.fake.RPC(ctx, method, args, reply)
 	}
-	if encoded, ok := reply.(*wire.EncodedAnswer); ok {
-		encoded.Body = slices.Clone(encoded.Body) // as a connection would
+	if r, ok := reply.(*wire.IndexedCheckServiceNodes); ok && r.JSON != nil {
+		r.JSON = &wire.JSON{Body: slices.Clone(r.JSON.Body)} // as a connection would
 	}
 	if ctx.Err() != nil {
 		return io.ErrUnexpectedEOF

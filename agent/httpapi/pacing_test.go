@@ -74,7 +74,7 @@ func TestLargeGroupsArePaced(t *testing.T) {
 func TestLargeGroupsShareCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
-		const method, groups = "Health.ServiceNodesJSON", 3
+		const method, groups = "Health.ServiceNodes", 3
 		index := f.change()
 		var callers sync.WaitGroup
 		ask := func(n int, query string) {

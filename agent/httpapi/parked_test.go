@@ -262,7 +262,7 @@ func TestParkedRequestsAreDecidedAgain(t *testing.T) {
 	v.parked(1)
 	f.holder("")
 	f.servers.mu.Lock()
-	f.refuse = map[string]error{"Health.ServiceNodesJSON": rpc.RemoteError("Permission denied")}
+	f.refuse = map[string]error{"Health.ServiceNodes": rpc.RemoteError("Permission denied")}
 	f.servers.mu.Unlock()
 	v.set(8)
 	resp, err := http.ReadResponse(c.answers, nil)

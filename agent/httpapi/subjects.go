@@ -28,7 +28,7 @@ func (a *API) newEnv() *handler.Env {
 		DefaultQueryTime: d.DefaultQueryTime, MaxQueryTime: d.MaxQueryTime, Pretty: cfg.Pretty,
 		Servers: &handler.Servers{
 			RPC: cfg.Backend.RPC, Datacenter: d.Datacenter,
-			HoldTimeout: d.HoldTimeout, DiscoveryMaxStale: d.DiscoveryMaxStale, NoCache: d.NoCache,
+			HoldTimeout: d.HoldTimeout, DiscoveryMaxStale: d.DiscoveryMaxStale, NoCache: d.NoCache, MaxResponse: d.MaxResponse,
 			Stopping: a.stopping, DrainTimeout: cfg.DrainTimeout,
 			Cache: a.cache, Sharer: &reads.Sharer{}, Pacer: &reads.Pacer{}, Encoders: reads.NewEncoders(),
 		},
@@ -39,12 +39,12 @@ func (a *API) newEnv() *handler.Env {
 func (a *API) setUpSubjects() {
 	cfg, d, servers := &a.cfg, &a.cfg.Data, a.env.Servers
 	a.local = local.API{
-		Datacenter: d.Datacenter, Node: d.Node, Agent: cfg.Backend, Log: cfg.Log, Encoders: servers.Encoders,
+		Datacenter: d.Datacenter, Node: d.Node, Agent: cfg.Backend, Log: cfg.Log,
 		Summaries: cfg.Metrics, Prometheus: cfg.Prometheus,
 	}
 	a.data = data.API{
 		Node: d.Node, Servers: servers, AccessControl: cfg.Backend.AccessControl, Views: cfg.Views,
-		KVMaxValueSize: d.KVMaxValueSize, MaxResponse: d.MaxResponse, MaxCheckOutput: d.MaxCheckOutput,
+		KVMaxValueSize: d.KVMaxValueSize, MaxCheckOutput: d.MaxCheckOutput,
 		CheckKeys: d.CheckKeys, DisablePathFilter: cfg.DisablePathFilter, TranslateWAN: d.TranslateWAN,
 	}
 	a.access = access.API{Servers: servers, FromOperator: a.fromOperator}

@@ -212,13 +212,6 @@ func instanceRequests() []any {
 	}
 }
 
-func encodedInstanceRequests() (requests []any) {
-	for _, r := range instanceRequests() {
-		requests = append(requests, &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *r.(*wire.ServiceSpecificRequest)})
-	}
-	return requests
-}
-
 func failingOverQuery() wire.PreparedQuery {
 	query := wire.PreparedQuery{Name: "new", Service: wire.ServiceQuery{Service: "web"}}
 	query.Service.Failover.Targets = []wire.QueryFailoverTarget{{Datacenter: "dc2"}}

@@ -77,5 +77,6 @@ var commonlyUnseen = []*fieldList{
 	{"*", "From", "report mode records it as the sender"},
 	{"*", "MemberKey", "it counts only with access control and a roster: see TestWhoOwnsANode in package server/trust"},
 	{"*", "LeaveAfter", "it counts only while a server is cut off from the leader: see TestWaitingQueriesMove"},
+	{"*", "WantJSON", "it chooses only the format of the reply: see TestServersAndAgentsEncodeTheSame"},
 	{"*", "Linger", "it counts only after a change during the wait: see TestBlockingQueryLingers"},
 }

@@ -288,7 +288,7 @@ func TestAnswersTellNothingAboutWhatIsHidden(t *testing.T) {
 		},
 	}
 	for _, method := range []string{"Internal.NodeInfo", "Catalog.ServiceNodes", "Catalog.NodeServices", "Catalog.NodeServiceList", "Catalog.AddressOwners", "Health.NodeChecks",
-		"Health.ServiceChecks", "Health.ServiceNodes", "Health.ServiceNodesJSON", "Session.NodeSessions", "KVS.Get"} {
+		"Health.ServiceChecks", "Health.ServiceNodes", "Session.NodeSessions", "KVS.Get"} {
 		asks[method] = append(asks[method], known[method].req)
 	}
 	const nodeID = "11111111-2222-3333-4444-555555555555"

@@ -1,9 +1,8 @@
-// Package apijson encodes the most frequent answers of the HTTP API as JSON, without
-// reflection. Servers use it too: they encode an answer once for all callers that wait
-// for it, and client agents pass the bytes on.
+// Package apijson encodes the replies of the servers as the JSON of the HTTP API. forms.go says how, for each RPC method. Usually
+// the server applies that form, and the agent that serves the HTTP request passes the bytes on. If a server sends the objects instead, that
+// agent applies the same form.
 //
-// This takes a fifth of the CPU time of encoding/json. With encoding/json, a whole request for
-// 50 instances in the catalog would cost 1.7 times as much.
+// The most frequent objects are encoded without reflection. This takes a fifth of the CPU time of encoding/json.
 //
 // The output is the same as that of encoding/json, except for two rules of the API: lists
 // are never null, and services include the empty settings of the service mesh, because
@@ -13,6 +12,7 @@ package apijson
 import (
 	"encoding/base64"
 	"encoding/json"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -123,6 +123,14 @@ func appendStringMap(b []byte, m map[string]string, ifNil string) []byte {
 	return AppendMap(b, m, ifNil, appendString)
 }
 
+// appendBytes appends bytes in base64.
+func appendBytes(b, value []byte) []byte {
+	if value == nil {
+		return append(b, `null`...)
+	}
+	return append(base64.StdEncoding.AppendEncode(append(b, '"'), value), '"')
+}
+
 // AppendDirEntry appends an entry of the key-value store.
 func AppendDirEntry(b []byte, e *wire.DirEntry) []byte {
 	b = AppendUint(b, `{"LockIndex":`, e.LockIndex)
@@ -132,9 +140,7 @@ func AppendDirEntry(b []byte, e *wire.DirEntry) []byte {
 	if len(e.Value) == 0 {
 		b = append(b, `null`...)
 	} else {
-		b = append(b, '"')
-		b = base64.StdEncoding.AppendEncode(b, e.Value)
-		b = append(b, '"')
+		b = appendBytes(b, e.Value)
 	}
 	if e.Session != "" {
 		b = AppendField(b, `,"Session":`, e.Session)
@@ -331,27 +337,21 @@ func appendInstance(b []byte, i wire.CheckServiceNode) []byte {
 	return append(b, '}')
 }
 
-// AppendInstances appends the instances of a service. With onlyPassing, it appends only those whose checks all pass. It returns an
-// error if b would grow beyond limit bytes: each instance repeats its node, so the list can be much larger than the stored data.
-func AppendInstances(b []byte, list []wire.CheckServiceNode, onlyPassing bool, limit int) ([]byte, error) {
-	if fails := func(i wire.CheckServiceNode) bool { return !allPass(i.Checks) }; onlyPassing && slices.ContainsFunc(list, fails) {
-		list = slices.DeleteFunc(slices.Clone(list), fails)
+// AppendTxnResult appends the result of an operation of a transaction.
+func AppendTxnResult(b []byte, t *wire.TxnResult) []byte {
+	switch {
+	case t.KV != nil:
+		b = AppendDirEntry(append(b, `{"KV":`...), t.KV)
+	case t.Node != nil:
+		b = AppendNode(append(b, `{"Node":`...), t.Node)
+	case t.Service != nil:
+		b = AppendNodeService(append(b, `{"Service":`...), t.Service)
+	case t.Check != nil:
+		b = AppendTxnCheck(append(b, `{"Check":`...), t.Check)
+	default:
+		b = append(b, '{')
 	}
-	return AppendAllInstances(b, list, limit)
-}
-
-// AppendAllInstances is like AppendInstances, whatever the state of the checks.
-func AppendAllInstances(b []byte, list []wire.CheckServiceNode, limit int) ([]byte, error) {
-	return AppendUpTo(b, list, appendInstance, limit)
-}
-
-func allPass(checks []*wire.HealthCheck) bool {
-	for _, c := range checks {
-		if c.Status != wire.HealthPassing {
-			return false
-		}
-	}
-	return true
+	return append(b, '}')
 }
 
 // AppendNodeServices appends a node and a map of its services by ID.
@@ -403,4 +403,37 @@ func AppendSession(b []byte, s *wire.Session) []byte {
 		b = AppendStrings(append(b, `,"Checks":`...), s.Checks)
 	}
 	return appendIndexes(b, &s.RaftIndex)
+}
+
+// appendMeta appends the fields of a reply's metadata to an object, and closes it.
+func appendMeta(b []byte, m *wire.QueryMeta, consistency string) []byte {
+	b = AppendUint(b, `,"Index":`, m.Index)
+	b = strconv.AppendInt(append(b, `,"LastContact":`...), int64(m.LastContact), 10)
+	b = strconv.AppendBool(append(b, `,"KnownLeader":`...), m.KnownLeader)
+	b = AppendField(b, `,"ConsistencyLevel":`, consistency)
+	b = strconv.AppendBool(append(b, `,"NotModified":`...), m.NotModified)
+	b = AppendInt(b, `,"Backend":`, m.Backend)
+	b = strconv.AppendBool(append(b, `,"ResultsFilteredByACLs":`...), m.ResultsFilteredByACLs)
+	return append(b, '}')
+}
+
+// AppendCoordinate appends the network coordinate of a node.
+func AppendCoordinate(b []byte, c *wire.Coordinate) []byte {
+	b = AppendField(b, `{"Node":`, c.Node)
+	b = AppendField(b, `,"Segment":`, c.Segment)
+	if c.Coord == nil {
+		return append(b, `,"Coord":null}`...)
+	}
+	b = appendListOr(append(b, `,"Coord":{"Vec":`...), c.Coord.Vec, `null`, appendFloat)
+	b = appendFloat(append(b, `,"Error":`...), c.Coord.Error)
+	b = appendFloat(append(b, `,"Adjustment":`...), c.Coord.Adjustment)
+	b = appendFloat(append(b, `,"Height":`...), c.Coord.Height)
+	return append(b, `}}`...)
+}
+
+func appendFloat(b []byte, f float64) []byte {
+	if size := math.Abs(f); f == 0 || size >= 1e-6 && size < 1e21 { // encoding/json writes other numbers with an exponent
+		return strconv.AppendFloat(b, f, 'f', -1, 64)
+	}
+	return AppendJSON(b, f)
 }

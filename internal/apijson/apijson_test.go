@@ -3,10 +3,14 @@ package apijson
 import (
 	"bytes"
 	"encoding/json"
+	"math"
 	"math/rand"
 	"reflect"
 	"testing"
 	"testing/quick"
+	"time"
+
+	"github.com/hashicorp/consul/api"
 
 	"lictor/rpc/wire"
 )
@@ -123,6 +127,25 @@ func TestAppendedAsMarshalled(t *testing.T) {
 		n.Partition, n.PeerName, n.Services, n.Checks = "", "", nil, nil
 		same(t, AppendNodeInfo(nil, &n), n)
 		return !t.Failed()
+	})
+	check("QueryMeta", func(index uint64, contact time.Duration, consistency string, backend int, flags [3]bool) bool {
+		m := wire.QueryMeta{
+			Index: index, LastContact: contact, KnownLeader: flags[0], ConsistencyLevel: consistency, NotModified: flags[1], Backend: backend,
+			ResultsFilteredByACLs: flags[2],
+		}
+		return bytes.Equal(appendMeta(nil, &m, consistency)[1:], AppendJSON(nil, m)[1:])
+	})
+	check("Coordinate", func(c wire.Coordinate, exponent int8) bool {
+		if c.Coord != nil {
+			c.Coord.Height, c.Coord.Adjustment = 0, -math.Pow(1.7, float64(exponent))
+		}
+		return bytes.Equal(AppendCoordinate(nil, &c), AppendJSON(nil, api.CoordinateEntry{Node: c.Node, Segment: c.Segment, Coord: c.Coord}))
+	})
+	check("listed policy", func(p wire.ACLPolicy) bool {
+		return bytes.Equal(appendListedPolicy(nil, &p), AppendJSON(nil, api.ACLPolicyListEntry{
+			ID: p.ID, Name: p.Name, Description: p.Description, Datacenters: p.Datacenters, Hash: p.Hash,
+			CreateIndex: p.CreateIndex, ModifyIndex: p.ModifyIndex,
+		}))
 	})
 	check("Session", func(s wire.Session) bool {
 		same(t, AppendSession(nil, &s), s)

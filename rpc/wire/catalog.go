@@ -377,20 +377,6 @@ type AddressOwners struct {
 	QueryMeta
 }
 
-// ServiceNodesJSONRequest is the request of Health.ServiceNodesJSON. It adds an option of
-// the HTTP API to the request of Health.ServiceNodes.
-type ServiceNodesJSONRequest struct {
-	ServiceSpecificRequest
-	Passing bool // only instances whose checks all pass
-}
-
-// EncodedAnswer is the reply of methods that return the JSON of the HTTP API. Callers may
-// share Body and must not change it.
-type EncodedAnswer struct {
-	Body []byte
-	QueryMeta
-}
-
 // IndexedNodeDump is the reply of Internal.NodeInfo and Internal.NodeDump.
 type IndexedNodeDump struct {
 	Dump         []*NodeInfo

@@ -67,6 +67,17 @@ func (q *PreparedQuery) HasConditions() bool {
 	return len(q.Service.Tags)+len(q.Service.NodeMeta)+len(q.Service.ServiceMeta) > 0 || q.Service.Connect
 }
 
+// Consistency returns the name of the consistency that a read asks for.
+func (o *QueryOptions) Consistency() string {
+	switch {
+	case o.RequireConsistent:
+		return "consistent"
+	case o.AllowStale:
+		return "stale"
+	}
+	return "leader"
+}
+
 // StartWait sets WaitEnd for a blocking query that has none yet.
 func (o *QueryOptions) StartWait(wait time.Duration) {
 	if o.WaitEnd.IsZero() && wait > 0 {

@@ -46,6 +46,9 @@ type QueryOptions struct {
 	// Linger is how long a blocking query goes on waiting after a change, within its wait time. The answer then has all changes up to that
 	// moment. Only agents of Lictor know this field.
 	Linger time.Duration `json:"-" codec:",omitempty"`
+	// WantJSON permits a server to send the response of the HTTP API (QueryMeta.JSON) in place of the objects of the reply. The caller
+	// must accept both. Only agents of Lictor know this field.
+	WantJSON bool `json:"-" codec:",omitempty"`
 }
 
 // QueryMeta is embedded by every read response.
@@ -73,6 +76,8 @@ type QueryMeta struct {
 	RestoredAt uint64 `json:"-" codec:",omitempty"`
 	// Lingered is how long the server has held this answer back: see QueryOptions.Linger.
 	Lingered time.Duration `json:"-" codec:",omitempty"`
+	// JSON, if not nil, replaces all fields of the reply except its QueryMeta: see QueryOptions.WantJSON.
+	JSON *JSON `json:"-" codec:",omitempty"`
 }
 
 // RightsDiffer reports whether two values of QueryMeta.Rights are both known, and differ.

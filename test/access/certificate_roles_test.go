@@ -130,7 +130,6 @@ var emptyRequestErrors = map[string]string{
 	"Health.NodeChecks":                      "Must provide node",
 	"Health.ServiceChecks":                   "Must provide service name",
 	"Health.ServiceNodes":                    "Must provide service name",
-	"Health.ServiceNodesJSON":                "Must provide service name",
 	"Intention.Apply":                        "Lictor has no service mesh",
 	"Intention.Check":                        "Check must be specified",
 	"Intention.Get":                          "Intention not found",

@@ -1,8 +1,7 @@
 package access
 
 import (
-	"github.com/hashicorp/consul/api"
-
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
@@ -18,12 +17,6 @@ func (a *API) Policies() *Objects[wire.ACLPolicy] {
 		id:          func(p *wire.ACLPolicy) *string { return &p.ID },
 		errCreateID: "Cannot specify the ID when creating a new policy",
 		asAnswer:    unchanged[wire.ACLPolicy],
-		asListEntry: func(p *wire.ACLPolicy) any {
-			return api.ACLPolicyListEntry{
-				ID: p.ID, Name: p.Name, Description: p.Description, Datacenters: p.Datacenters, Hash: p.Hash,
-				CreateIndex: p.CreateIndex, ModifyIndex: p.ModifyIndex,
-			}
-		},
 	}
 }
 
@@ -34,7 +27,7 @@ func (a *API) Roles() *Objects[wire.ACLRole] {
 		rpc:         objectMethods{wire.MethodACLRoleList, wire.MethodACLRoleRead, wire.MethodACLRoleSet, wire.MethodACLRoleDelete},
 		id:          func(r *wire.ACLRole) *string { return &r.ID },
 		errCreateID: idMismatchText("Role"),
-		asAnswer:    unchanged[wire.ACLRole], asListEntry: unchanged[wire.ACLRole],
+		asAnswer:    unchanged[wire.ACLRole],
 	}
 }
 
@@ -47,30 +40,8 @@ func (a *API) BindingRules() *Objects[wire.ACLBindingRule] {
 		},
 		id:          func(r *wire.ACLBindingRule) *string { return &r.ID },
 		errCreateID: idMismatchText("BindingRule"),
-		asAnswer:    unchanged[wire.ACLBindingRule], asListEntry: unchanged[wire.ACLBindingRule],
+		asAnswer:    unchanged[wire.ACLBindingRule],
 	}
-}
-
-// authMethodSummary is an auth method in a list.
-type authMethodSummary struct {
-	MaxTokenTTL     string `json:",omitempty"`
-	Name            string
-	Type            string
-	DisplayName     string `json:",omitempty"`
-	Description     string `json:",omitempty"`
-	TokenLocality   string `json:",omitempty"`
-	TokenNameFormat string `json:",omitempty"`
-}
-
-func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
-	s := authMethodSummary{
-		Name: m.Name, Type: m.Type, DisplayName: m.DisplayName, Description: m.Description,
-		TokenLocality: m.TokenLocality, TokenNameFormat: m.TokenNameFormat,
-	}
-	if m.MaxTokenTTL != 0 {
-		s.MaxTokenTTL = m.MaxTokenTTL.String()
-	}
-	return s
 }
 
 // AuthMethods returns the handlers for auth methods.
@@ -80,19 +51,7 @@ func (a *API) AuthMethods() *Objects[wire.ACLAuthMethod] {
 		rpc: objectMethods{
 			wire.MethodACLAuthMethodList, wire.MethodACLAuthMethodRead, wire.MethodACLAuthMethodSet, wire.MethodACLAuthMethodDelete,
 		},
-		id: func(m *wire.ACLAuthMethod) *string { return &m.Name },
-		asAnswer: func(m *wire.ACLAuthMethod) any {
-			return struct {
-				authMethodSummary
-				Config map[string]any
-				wire.RaftIndex
-			}{summaryOf(m), m.Config, m.RaftIndex}
-		},
-		asListEntry: func(m *wire.ACLAuthMethod) any {
-			return struct {
-				authMethodSummary
-				wire.RaftIndex
-			}{summaryOf(m), m.RaftIndex}
-		},
+		id:       func(m *wire.ACLAuthMethod) *string { return &m.Name },
+		asAnswer: apijson.AuthMethod,
 	}
 }

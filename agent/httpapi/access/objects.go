@@ -25,8 +25,8 @@ type Objects[T any] struct {
 	// errCreateID is the error for a new object whose ID the client has chosen. "" means that clients choose the ID, and that a
 	// create request may replace an object.
 	errCreateID string
-	// These functions convert an object to the format of the API.
-	asAnswer, asListEntry func(*T) any
+	// asAnswer converts an object to the format of the API.
+	asAnswer func(*T) any
 }
 
 // objectMethods has the names of the RPC methods for a kind of object.
@@ -35,11 +35,7 @@ type objectMethods struct{ list, read, set, delete string }
 // List answers with all objects of the kind.
 func (o *Objects[T]) List(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLListRequest{Datacenter: r.DC(), Policy: r.Params.Get("policy"), AuthMethod: r.Params.Get("authmethod")}
-	reply, err := o.servers.Read[wire.ACLListReply[T]](w, r, handler.PlainRead, o.rpc.list, req)
-	if err != nil {
-		return err
-	}
-	return r.WriteJSON(w, handler.Convert(reply.Objects, o.asListEntry))
+	return o.servers.Answer(w, r, handler.PlainRead, o.rpc.list, req)
 }
 
 // Create stores the object in the body.

@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/config/decode"
 	"lictor/agent/httpapi/handler"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
@@ -34,29 +35,7 @@ func (a *API) Tokens(w http.ResponseWriter, r *handler.Request) error {
 	if len(filters) > 1 {
 		return handler.Errorf(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
 	}
-	reply, err := a.Servers.Read[wire.ACLListReply[wire.ACLToken]](w, r, handler.PlainRead, wire.MethodACLTokenList, req)
-	if err != nil {
-		return err
-	}
-	tokens := make([]tokenWithUse, 0, len(reply.Objects))
-	for _, t := range reply.Objects {
-		if req.ServiceName == "" || t.HasService(req.ServiceName) { // a Consul server may ignore ServiceName
-			tokens = append(tokens, withUse(t, reply.Uses[t.AccessorID]))
-		}
-	}
-	return r.WriteJSON(w, tokens)
-}
-
-// tokenWithUse is a token with the time of its last use.
-type tokenWithUse struct {
-	*wire.ACLToken
-	wire.ACLTokenUse
-	Rules  string `json:",omitempty"` // only a legacy token has rules of its own
-	Legacy bool   `json:",omitempty"`
-}
-
-func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
-	return tokenWithUse{t, use, t.Rules, t.Legacy()}
+	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodACLTokenList, req)
 }
 
 var errOtherAccessor = handler.Errorf(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
@@ -133,7 +112,7 @@ type expandedToken struct {
 	AgentACLDefaultPolicy     string
 	AgentACLDownPolicy        string
 	ResolvedByAgent           string
-	tokenWithUse
+	apijson.Token
 }
 
 // aclTokenRead answers with the token that has the accessor ID id, or with the request's own token if id is TokenSelf.
@@ -155,14 +134,14 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *handler.Request, id string)
 		// elsewhere, and after the agent has got another default token.
 		public := *reply.Token
 		public.SecretID = wire.HiddenToken
-		return r.WriteJSON(w, withUse(&public, reply.Use))
+		return r.WriteJSON(w, apijson.TokenOf(&public, reply.Use))
 	case !req.Expanded:
-		return r.WriteJSON(w, withUse(reply.Token, reply.Use))
+		return r.WriteJSON(w, apijson.TokenOf(reply.Token, reply.Use))
 	case reply.ResolvedByAgent == "": // the server does not know ?expanded, and has ignored it
 		return errNotExpanded
 	}
 	return r.WriteJSON(w, expandedToken{
 		ExpandedPolicies: reply.ExpandedPolicies, ExpandedRoles: reply.ExpandedRoles, AgentACLDefaultPolicy: reply.AgentACLDefaultPolicy,
-		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, tokenWithUse: withUse(reply.Token, reply.Use),
+		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, Token: apijson.TokenOf(reply.Token, reply.Use),
 	})
 }

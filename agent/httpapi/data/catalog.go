@@ -115,69 +115,36 @@ func (a *API) CatalogDatacenters(w http.ResponseWriter, r *handler.Request) erro
 
 // CatalogNodes serves GET /v1/catalog/nodes.
 func (a *API) CatalogNodes(w http.ResponseWriter, r *handler.Request) error {
-	wan := a.translates(r.DC())
-	encode := func(enc reads.Encoders, reply *wire.IndexedNodes) (*reads.Answer, error) {
-		return enc.List(reply, wanAll(wan, reply.Nodes, wanNode), apijson.AppendNode), nil
-	}
-	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest(), encode)
+	return a.answerWithAddresses(w, r, handler.DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest())
 }
 
 // CatalogServices serves GET /v1/catalog/services.
 func (a *API) CatalogServices(w http.ResponseWriter, r *handler.Request) error {
-	encode := func(enc reads.Encoders, reply *wire.IndexedServices) (*reads.Answer, error) {
-		return enc.Encode(len(reply.Services), func(b []byte) []byte {
-			return apijson.AppendMap(b, reply.Services, `{}`, apijson.AppendStrings)
-		}), nil
-	}
-	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest(), encode)
+	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest())
 }
 
 // CatalogService serves GET /v1/catalog/service/SERVICE.
 func (a *API) CatalogService(w http.ResponseWriter, r *handler.Request) error {
-	return a.catalogInstances(w, r, serviceRequest(r))
+	return a.answerWithAddresses(w, r, handler.CacheableRead, wire.MethodCatalogServiceNodes, serviceRequest(r))
 }
 
 // CatalogConnect is like CatalogService, for the instances that take part in a service mesh.
 func (a *API) CatalogConnect(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.Connect = true
-	return a.catalogInstances(w, r, req)
-}
-
-func (a *API) catalogInstances(w http.ResponseWriter, r *handler.Request, req *wire.ServiceSpecificRequest) error {
-	wan := a.translates(r.DC())
-	encode := func(enc reads.Encoders, reply *wire.IndexedServiceNodes) (*reads.Answer, error) {
-		return enc.EncodeLimited(len(reply.ServiceNodes), func(b []byte) ([]byte, error) { // each instance repeats its node
-			return apijson.AppendUpTo(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), apijson.AppendServiceNode, a.MaxResponse)
-		})
-	}
-	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogServiceNodes, req, encode)
+	return a.answerWithAddresses(w, r, handler.CacheableRead, wire.MethodCatalogServiceNodes, req)
 }
 
 // CatalogNode serves GET /v1/catalog/node/NODE.
 func (a *API) CatalogNode(w http.ResponseWriter, r *handler.Request) error {
-	wan := a.translates(r.DC())
-	encode := func(enc reads.Encoders, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
-		return enc.Encode(reads.Weight(reply), func(b []byte) []byte {
-			return apijson.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
-		}), nil
-	}
-	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r), encode)
+	return a.answerWithAddresses(w, r, handler.DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r))
 }
 
 // CatalogNodeServices serves GET /v1/catalog/node-services/NODE.
 func (a *API) CatalogNodeServices(w http.ResponseWriter, r *handler.Request) error {
 	req := nodeRequest(r)
 	req.MergeCentralConfig = r.Params.Flag("merge-central-config")
-	wan := a.translates(req.Datacenter)
-	encode := func(enc reads.Encoders, reply *wire.IndexedNodeServiceList) (*reads.Answer, error) {
-		list := reply.NodeServices
-		if wan {
-			list.Node, list.Services = wanNode(list.Node), wanAll(wan, list.Services, wanService)
-		}
-		return enc.Encode(reads.Weight(reply), func(b []byte) []byte { return apijson.AppendNodeServiceList(b, &list) }), nil
-	}
-	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
+	return a.answerWithAddresses(w, r, handler.DiscoveryRead, wire.MethodCatalogNodeServiceList, req)
 }
 
 // nodeRequest returns a request about the node in the path.

@@ -2,26 +2,17 @@ package data
 
 import (
 	"net/http"
+	"slices"
+	"strconv"
 
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/coordinate"
 
 	"lictor/agent/config/decode"
 	"lictor/agent/httpapi/handler"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
-
-// coordinatesOf returns the coordinates of the segment that the parameters name, or all if they name none.
-func coordinatesOf(params handler.Params, list []*wire.Coordinate) []api.CoordinateEntry {
-	out := make([]api.CoordinateEntry, 0, len(list))
-	segment, namesSegment := params.Get("segment"), params.Has("segment")
-	for _, c := range list {
-		if !namesSegment || c.Segment == segment {
-			out = append(out, api.CoordinateEntry{Node: c.Node, Segment: c.Segment, Coord: c.Coord})
-		}
-	}
-	return out
-}
 
 // CoordinateDatacenters serves GET /v1/coordinate/datacenters.
 func (a *API) CoordinateDatacenters(w http.ResponseWriter, r *handler.Request) error {
@@ -30,32 +21,35 @@ func (a *API) CoordinateDatacenters(w http.ResponseWriter, r *handler.Request) e
 		return err
 	}
 	return r.WriteJSON(w, handler.Convert(maps, func(m wire.DatacenterMap) api.CoordinateDatacenterMap {
-		return api.CoordinateDatacenterMap{
-			Datacenter: m.Datacenter, AreaID: m.AreaID, Coordinates: coordinatesOf(nil, m.Coordinates),
-		}
+		entries := handler.Convert(m.Coordinates, func(c *wire.Coordinate) api.CoordinateEntry {
+			return api.CoordinateEntry{Node: c.Node, Segment: c.Segment, Coord: c.Coord}
+		})
+		return api.CoordinateDatacenterMap{Datacenter: m.Datacenter, AreaID: m.AreaID, Coordinates: entries}
 	}))
 }
 
 // CoordinateNodes serves GET /v1/coordinate/nodes.
 func (a *API) CoordinateNodes(w http.ResponseWriter, r *handler.Request) error {
-	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, handler.PlainRead, wire.MethodCoordinateListNodes, r.DatacenterRequest())
-	if err != nil {
-		return err
-	}
-	return r.WriteJSON(w, coordinatesOf(r.Params, reply.Coordinates))
+	return a.coordinates(w, r, wire.MethodCoordinateListNodes, r.DatacenterRequest())
 }
 
 // CoordinateNode serves GET /v1/coordinate/node/NODE.
 func (a *API) CoordinateNode(w http.ResponseWriter, r *handler.Request) error {
-	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, handler.PlainRead, wire.MethodCoordinateNode, nodeRequest(r))
-	if err != nil {
-		return err
+	return a.coordinates(w, r, wire.MethodCoordinateNode, nodeRequest(r))
+}
+
+// coordinates answers with the coordinates of the segment that the parameters name, or with all if they name none.
+func (a *API) coordinates(w http.ResponseWriter, r *handler.Request, method string, req wire.ReadRequest) error {
+	if !r.Params.Has("segment") {
+		return a.Servers.Answer(w, r, handler.PlainRead, method, req)
 	}
-	list := coordinatesOf(r.Params, reply.Coordinates)
-	if len(list) == 0 {
-		return errEmptyNotFound
-	}
-	return r.WriteJSON(w, list)
+	segment := r.Params.Get("segment")
+	read := a.Servers.NewRead(method, req, func(reply apijson.Reply) {
+		list := reply.(*wire.IndexedCoordinates)
+		list.Coordinates = slices.DeleteFunc(slices.Clone(list.Coordinates), func(c *wire.Coordinate) bool { return c.Segment != segment })
+	})
+	read.Name += " " + strconv.Quote(segment)
+	return a.Servers.AnswerRead(w, r, handler.PlainRead, read)
 }
 
 // CoordinateUpdate serves PUT /v1/coordinate/update.

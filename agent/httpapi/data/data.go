@@ -1,13 +1,11 @@
 // Package data has the HTTP handlers for the data that a cluster stores for its users: keys, transactions, the catalog, health, sessions,
 // prepared queries and coordinates. It also shows what is left of Consul's service mesh.
 //
-// A handler turns its request into a call of a server, and the reply into JSON. The servers check the token, except for an answer that
-// comes from this agent's view of a service (view.go).
+// A handler turns its request into a call of a server, and apijson.Forms turns the reply into JSON. The servers check the token, except
+// for an answer that comes from this agent's view of a service (view.go).
 package data
 
 import (
-	"net/http"
-
 	"lictor/agent/httpapi/handler"
 )
 
@@ -21,12 +19,8 @@ type API struct {
 	Views Views
 
 	KVMaxValueSize    int64 // limits.kv_max_value_size, bytes
-	MaxResponse       int   // limits.max_response_size, bytes
 	MaxCheckOutput    int   // check_output_max_size, bytes
 	CheckKeys         bool  // disable_kv_key_validation is false: see checkKey
 	DisablePathFilter bool  // allow control characters in keys
 	TranslateWAN      bool  // translate_wan_addrs
 }
-
-// errEmptyNotFound is the answer if nothing was found: a status without a text.
-var errEmptyNotFound = handler.Errorf(http.StatusNotFound, "")

@@ -1,38 +1,30 @@
 package data
 
 import (
-	"context"
-	"errors"
 	"net/http"
 	"strconv"
 
 	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/reads"
 	"lictor/agent/httpapi/views"
-	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
-func encodeChecks(enc reads.Encoders, reply *wire.IndexedHealthChecks) (*reads.Answer, error) {
-	return enc.List(reply, reply.HealthChecks, apijson.AppendCheck), nil
-}
-
 // HealthNode serves GET /v1/health/node/NODE.
 func (a *API) HealthNode(w http.ResponseWriter, r *handler.Request) error {
-	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthNodeChecks, nodeRequest(r), encodeChecks)
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthNodeChecks, nodeRequest(r))
 }
 
 // HealthChecks serves GET /v1/health/checks/SERVICE.
 func (a *API) HealthChecks(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
-	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthServiceChecks, req)
 }
 
 // HealthState serves GET /v1/health/state/STATE.
 func (a *API) HealthState(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ChecksInStateRequest{Datacenter: r.DC(), State: r.Name(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: r.Near()}
-	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthChecksInState, req)
 }
 
 // HealthService answers with the instances of a service, and their checks.
@@ -61,8 +53,11 @@ func (a *API) healthInstances(w http.ResponseWriter, r *handler.Request, req *wi
 	if r.Resumed.AnswerNow { // while the request was parked, its rights have changed or the servers were restored
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
-	name := wire.MethodHealthServiceNodes + " " + strconv.FormatBool(onlyPassing) // part of the cache key, because req does not have ?passing
-	read := reads.Read{Name: name, Req: req, Fetch: a.instancesFetcher(req.Datacenter, onlyPassing)}
+	if onlyPassing {
+		req.HealthFilterType = wire.HealthFilterPassing
+	}
+	read := a.Servers.NewRead(wire.MethodHealthServiceNodes, req, a.translator(req.Datacenter))
+	read.Name += " " + strconv.FormatBool(onlyPassing) // a view tells its answers apart by this name
 	if a.viewMayAnswer(r, req) && a.mayReadAllInstances(r, req) {
 		if answered, err := a.answerFromView(w, r, read, req, onlyPassing); answered || err != nil {
 			return err
@@ -72,28 +67,4 @@ func (a *API) healthInstances(w http.ResponseWriter, r *handler.Request, req *wi
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
 	return a.Servers.Serve(w, r, handler.CacheableRead, read)
-}
-
-// instancesFetcher returns the reads.FetchFunc for the instances of a service in a datacenter. For this agent's own datacenter, the servers
-// encode the JSON, which saves a conversion on both sides. For other datacenters, and if the servers lack that method, this agent
-// encodes it.
-func (a *API) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
-	encodeHere := func(enc reads.Encoders, reply *wire.IndexedCheckServiceNodes) (*reads.Answer, error) {
-		return enc.EncodeLimited(reads.Weight(reply), func(b []byte) ([]byte, error) {
-			return apijson.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing, a.MaxResponse)
-		})
-	}
-	return func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		if a.Servers.IsLocal(dc) {
-			asJSON := &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *req.(*wire.ServiceSpecificRequest), Passing: onlyPassing}
-			encoded, err := a.Servers.SendToLictor[wire.EncodedAnswer](ctx, wire.MethodHealthServiceNodesJSON, asJSON)
-			if err == nil {
-				return &reads.Answer{Meta: encoded.QueryMeta, Body: encoded.Body}, nil
-			}
-			if !errors.Is(err, wire.ErrNoMethod) {
-				return nil, err
-			}
-		}
-		return a.Servers.Fetch(ctx, wire.MethodHealthServiceNodes, req, encodeHere)
-	}
 }

@@ -2,7 +2,6 @@ package data
 
 import (
 	"cmp"
-	"context"
 	"net/http"
 	"net/url"
 	"slices"
@@ -10,7 +9,6 @@ import (
 	"unicode/utf8"
 
 	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
@@ -41,53 +39,38 @@ func (a *API) kvGet(w http.ResponseWriter, r *handler.Request, key string) error
 	}
 	req := &wire.KeyRequest{Datacenter: r.DC(), Key: key}
 	if !r.Params.Flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
-		return a.Servers.Answer(w, r, handler.PlainRead, method, req, encodeEntries)
+		return a.Servers.Answer(w, r, handler.PlainRead, method, req)
 	}
 	reply, err := a.Servers.Read[wire.IndexedDirEntries](w, r, handler.PlainRead, method, req)
 	if err != nil {
 		return err
 	}
 	if len(reply.Entries) == 0 {
-		return errEmptyNotFound
+		return handler.ErrEmptyNotFound
 	}
 	return r.WriteRaw(w, reply.Entries[0].Value)
-}
-
-func encodeEntries(enc reads.Encoders, reply *wire.IndexedDirEntries) (*reads.Answer, error) {
-	if len(reply.Entries) == 0 {
-		return &reads.Answer{Err: errEmptyNotFound}, nil
-	}
-	return enc.List(reply, reply.Entries, apijson.AppendDirEntry), nil
 }
 
 func (a *API) kvKeys(w http.ResponseWriter, r *handler.Request, prefix string) error {
 	separator := cmp.Or(r.Params.Get("separator"), r.Params.Get("seperator")) // Consul accepts the second spelling too
 	req := &wire.KeyListRequest{Datacenter: r.DC(), Prefix: prefix, Seperator: separator}
-	if err := a.Servers.ParseOptions(r, handler.PlainRead, req.Options()); err != nil {
-		return err
+	if !r.Params.Flag("escaped") {
+		return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodKVSListKeys, req)
 	}
-	name, appendKey := wire.MethodKVSListKeys, apijson.AppendString
-	if r.Params.Flag("escaped") {
-		name, appendKey = name+" escaped", appendEscapedKey
-	}
-	encode := func(enc reads.Encoders, reply *wire.IndexedKeyList) (*reads.Answer, error) {
-		if len(reply.Keys) == 0 && prefix != "" {
-			return &reads.Answer{Err: errEmptyNotFound}, nil
-		}
-		return enc.List(reply, reply.Keys, appendKey), nil
-	}
-	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		return a.Servers.Fetch(ctx, wire.MethodKVSListKeys, req, encode)
-	}
-	return a.Servers.Serve(w, r, handler.PlainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
+	read := a.Servers.NewRead(wire.MethodKVSListKeys, req, func(reply apijson.Reply) {
+		list := reply.(*wire.IndexedKeyList)
+		list.Keys = handler.Convert(list.Keys, escapeKey)
+	})
+	read.Name += " escaped"
+	return a.Servers.AnswerRead(w, r, handler.PlainRead, read)
 }
 
-// appendEscapedKey appends a JSON string from which percent-decoding yields the exact key. JSON cannot carry bytes that are not UTF-8.
-func appendEscapedKey(b []byte, key string) []byte {
+// escapeKey returns a string from which percent-decoding yields the exact key. JSON cannot carry bytes that are not UTF-8.
+func escapeKey(key string) string {
 	if !utf8.ValidString(key) || strings.Contains(key, "%") {
-		key = url.PathEscape(key)
+		return url.PathEscape(key)
 	}
-	return apijson.AppendString(b, key)
+	return key
 }
 
 // checkExclusive returns an error if the request has more than one of the given parameters.

@@ -17,11 +17,12 @@ import (
 // EmptyList returns the handler for a list of gateways or peerings, which responds with body. It asks the servers for the gateways of
 // their own service, so that ?dc, tokens and blocking queries work as for any other list.
 func (a *API) EmptyList(body string) handler.Func {
-	encode := func(reads.Encoders, *wire.IndexedCheckServiceNodes) (*reads.Answer, error) {
-		return &reads.Answer{Body: []byte(body)}, nil
-	}
 	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		return a.Servers.Fetch(ctx, wire.MethodHealthServiceNodes, req, encode)
+		reply, err := a.Servers.Send[wire.IndexedCheckServiceNodes](ctx, wire.MethodHealthServiceNodes, req)
+		if err != nil {
+			return nil, err
+		}
+		return &reads.Answer{Meta: reply.QueryMeta, Body: []byte(body)}, nil
 	}
 	return func(w http.ResponseWriter, r *handler.Request) error {
 		req := &wire.ServiceSpecificRequest{Datacenter: r.DC(), ServiceName: wire.ConsulService, Ingress: true}

@@ -1,7 +1,6 @@
 package data
 
 import (
-	"context"
 	"errors"
 	"net/http"
 	"net/netip"
@@ -9,7 +8,6 @@ import (
 	"strings"
 
 	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/internal/text/uuidtext"
 	"lictor/rpc/wire"
@@ -26,7 +24,7 @@ var errQueryNotFound = handler.Errorf(http.StatusNotFound, string(wire.ErrQueryN
 // Queries serves /v1/query.
 func (a *API) Queries(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodGet {
-		return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
+		return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()})
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
@@ -65,7 +63,7 @@ func (a *API) Query(w http.ResponseWriter, r *handler.Request) error {
 		}
 		return errQueryNotFound
 	}
-	return r.WriteReserved(w, a.Servers.Encoders.List(reply, reply.Queries, apijson.AppendJSON))
+	return r.EncodeAndWrite(w, apijson.List(reply.Queries, apijson.AppendJSON))
 }
 
 func (a *API) queryApply(w http.ResponseWriter, r *handler.Request, op, id string) (string, error) {
@@ -82,10 +80,6 @@ func (a *API) queryApply(w http.ResponseWriter, r *handler.Request, op, id strin
 	var reply string
 	err := a.Servers.Call(r, wire.MethodPreparedQueryApply, req, &reply)
 	return reply, err
-}
-
-func encodeQueries(enc reads.Encoders, reply *wire.IndexedPreparedQueries) (*reads.Answer, error) {
-	return enc.List(reply, reply.Queries, apijson.AppendJSON), nil
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
@@ -147,30 +141,16 @@ func (a *API) queryExecute(w http.ResponseWriter, r *handler.Request, req *wire.
 	if err := a.Servers.ParseOptions(r, handler.CacheableRead, req.Options()); err != nil {
 		return err
 	}
-	read := reads.Read{Name: wire.MethodPreparedQueryExecute, Req: req, Volatile: true}
-	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		req.Options().MinQueryIndex = 0 // this request never waits for a change
-		return a.Servers.Fetch(ctx, wire.MethodPreparedQueryExecute, req, a.encodeExecuted)
+	req.MinQueryIndex = 0 // this request never waits for a change
+	var edit func(apijson.Reply)
+	if a.TranslateWAN { // only the reply says which datacenter has answered
+		edit = func(reply apijson.Reply) {
+			if a.translates(reply.(*wire.PreparedQueryExecuteResponse).Datacenter) {
+				useWANAddresses(reply)
+			}
+		}
 	}
+	read := a.Servers.NewRead(wire.MethodPreparedQueryExecute, req, edit)
+	read.Volatile = true
 	return queryError(a.Servers.Serve(w, r, handler.CacheableRead, read))
-}
-
-func (a *API) encodeExecuted(enc reads.Encoders, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
-	answer, err := enc.EncodeLimited(reads.Weight(reply), func(b []byte) ([]byte, error) { return a.appendExecuted(b, reply) })
-	answer.FoundNothing = len(reply.Nodes) == 0 // a template answers for any name
-	return answer, err
-}
-
-func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {
-	nodes := wanAll(a.translates(reply.Datacenter), reply.Nodes, wanInstance)
-	b = apijson.AppendField(b, `{"Service":`, reply.Service)
-	b, err := apijson.AppendAllInstances(append(b, `,"Nodes":`...), nodes, a.MaxResponse)
-	if err != nil {
-		return nil, err
-	}
-	b = apijson.AppendField(b, `,"DNS":{"TTL":`, reply.DNS.TTL)
-	b = apijson.AppendField(b, `},"Datacenter":`, reply.Datacenter)
-	b = apijson.AppendField(b, `,"PeerName":`, reply.PeerName)
-	b = apijson.AppendInt(b, `,"Failovers":`, reply.Failovers)
-	return append(appendMeta(b, &reply.QueryMeta), '}'), nil
 }

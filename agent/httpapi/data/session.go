@@ -1,14 +1,11 @@
 package data
 
 import (
-	"bytes"
-	"context"
 	"net/http"
 	"time"
 
 	"lictor/agent/config/decode"
 	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
@@ -108,44 +105,24 @@ func (a *API) SessionRenew(w http.ResponseWriter, r *handler.Request) error {
 	if len(reply.Sessions) == 0 {
 		return handler.Errorf(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
-	return r.WriteReserved(w, a.Servers.Encoders.List(reply, reply.Sessions, apijson.AppendSession))
-}
-
-func encodeSessions(enc reads.Encoders, reply *wire.IndexedSessions) (*reads.Answer, error) {
-	return enc.List(reply, reply.Sessions, apijson.AppendSession), nil
+	return r.EncodeAndWrite(w, apijson.List(reply.Sessions, apijson.AppendSession))
 }
 
 // SessionInfo serves GET /v1/session/info/ID.
 func (a *API) SessionInfo(w http.ResponseWriter, r *handler.Request) error {
-	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionGet, sessionRequest(r), encodeSessions)
+	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionGet, sessionRequest(r))
 }
 
 // SessionList serves GET /v1/session/list.
 func (a *API) SessionList(w http.ResponseWriter, r *handler.Request) error {
-	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
+	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()})
 }
 
 // SessionNode serves GET /v1/session/node/NODE.
 func (a *API) SessionNode(w http.ResponseWriter, r *handler.Request) error {
 	req := nodeRequest(r)
 	req.WithLocks = r.Params.Flag("locks")
-	if err := a.Servers.ParseOptions(r, handler.PlainRead, req.Options()); err != nil {
-		return err
-	}
-	method := wire.MethodSessionNodeSessions
-	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		return a.Servers.Fetch(ctx, method, req, encodeSessionsWithLocks)
-	}
-	return a.Servers.Serve(w, r, handler.PlainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetch})
-}
-
-// encodeSessionsWithLocks adds the field LockedKeys to each session, if the servers have sent the locks.
-func encodeSessionsWithLocks(enc reads.Encoders, reply *wire.IndexedSessions) (*reads.Answer, error) {
-	if reply.Locks == nil {
-		return encodeSessions(enc, reply)
-	}
-	return enc.List(reply, reply.Sessions, func(b []byte, s *wire.Session) []byte {
-		b = bytes.TrimSuffix(apijson.AppendSession(b, s), []byte("}"))
-		return append(apijson.AppendStrings(append(b, `,"LockedKeys":`...), handler.OrEmpty(reply.Locks[s.ID])), '}')
-	}), nil
+	read := a.Servers.NewRead(wire.MethodSessionNodeSessions, req, nil)
+	read.Volatile = req.WithLocks
+	return a.Servers.AnswerRead(w, r, handler.PlainRead, read)
 }

@@ -2,8 +2,10 @@ package data
 
 import (
 	"maps"
+	"net/http"
 
 	"lictor/agent/httpapi/handler"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
@@ -12,6 +14,36 @@ import (
 
 // translates returns whether answers about dc show WAN addresses.
 func (a *API) translates(dc string) bool { return a.TranslateWAN && !a.Servers.IsLocal(dc) }
+
+// answerWithAddresses is like Servers.Answer, for a reply with the addresses of nodes and services.
+func (a *API) answerWithAddresses(w http.ResponseWriter, r *handler.Request, kind handler.ReadKind, method string, req wire.ReadRequest) error {
+	return a.Servers.AnswerRead(w, r, kind, a.Servers.NewRead(method, req, a.translator(req.RequestDatacenter())))
+}
+
+// translator returns the function that edits a reply about dc, or nil if the reply stays as it is.
+func (a *API) translator(dc string) func(apijson.Reply) {
+	if !a.translates(dc) {
+		return nil
+	}
+	return useWANAddresses
+}
+
+func useWANAddresses(reply apijson.Reply) {
+	switch r := reply.(type) {
+	case *wire.IndexedNodes:
+		r.Nodes = handler.Convert(r.Nodes, wanNode)
+	case *wire.IndexedServiceNodes:
+		r.ServiceNodes = handler.Convert(r.ServiceNodes, wanServiceNode)
+	case *wire.IndexedNodeServices:
+		r.NodeServices = wanNodeServices(r.NodeServices)
+	case *wire.IndexedNodeServiceList:
+		r.NodeServices.Node, r.NodeServices.Services = wanNode(r.NodeServices.Node), handler.Convert(r.NodeServices.Services, wanService)
+	case *wire.IndexedCheckServiceNodes:
+		r.Nodes = handler.Convert(r.Nodes, wanInstance)
+	case *wire.PreparedQueryExecuteResponse:
+		r.Nodes = handler.Convert(r.Nodes, wanInstance)
+	}
+}
 
 var overWAN = wire.Reach{WAN: true}
 
@@ -42,21 +74,13 @@ func wanServiceNode(s *wire.ServiceNode) *wire.ServiceNode {
 	return &c
 }
 
-// wanAll returns list with each element translated if useWAN is true, and otherwise list itself.
-func wanAll[T any](useWAN bool, list []T, translate func(T) T) []T {
-	if !useWAN {
-		return list
-	}
-	return handler.Convert(list, translate)
-}
-
 func wanInstance(i wire.CheckServiceNode) wire.CheckServiceNode {
 	i.Node, i.Service = wanNode(i.Node), wanService(i.Service)
 	return i
 }
 
-func wanNodeServices(useWAN bool, n *wire.NodeServices) *wire.NodeServices {
-	if !useWAN || n == nil {
+func wanNodeServices(n *wire.NodeServices) *wire.NodeServices {
+	if n == nil {
 		return n
 	}
 	c := &wire.NodeServices{Node: wanNode(n.Node), Services: maps.Clone(n.Services)}

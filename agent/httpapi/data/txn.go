@@ -3,13 +3,12 @@ package data
 import (
 	"cmp"
 	"fmt"
-	"io"
-	"math"
 	"net/http"
 	"slices"
 
 	"lictor/agent/config/decode"
 	"lictor/agent/httpapi/handler"
+	"lictor/agent/httpapi/reads"
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/apijson"
 	"lictor/internal/limit"
@@ -196,65 +195,36 @@ func (a *API) Txn(w http.ResponseWriter, r *handler.Request) error {
 	if err := a.Servers.Call(r, wire.MethodTxnApply, req, &reply); err != nil {
 		return err
 	}
-	return a.writeTxn(w, r, &reply, nil)
+	answer, err := a.Servers.Encode(apijson.Txn(&reply, nil))
+	if err != nil {
+		return err
+	}
+	return writeTxn(w, r, &reply, answer) // the write has happened, and the client needs its result, so it does not wait for memory
 }
 
 // readTxn answers a transaction that changes nothing.
 func (a *API) readTxn(w http.ResponseWriter, r *handler.Request, req *wire.TxnReadRequest) error {
+	req.WantJSON = true
 	reply, err := a.Servers.Read[wire.TxnReadResponse](w, r, handler.PlainRead, wire.MethodTxnRead, req)
 	if err != nil {
 		return err
 	}
-	reply.ConsistencyLevel = "" // Consul leaves this field empty in the answer to a transaction
-	return a.writeTxn(w, r, &reply.TxnResponse, &reply.QueryMeta)
-}
-
-// txnResultSize is about the size of the result of a write to a key, in bytes.
-const txnResultSize = 128
-
-// writeTxn answers with the results, or with status 409 and the reasons why the transaction failed. meta is the metadata of a read-only
-// transaction, and nil for a transaction that writes.
-func (a *API) writeTxn(w http.ResponseWriter, r *handler.Request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
-	const beginning = `{"Results":`
-	code := http.StatusOK
-	b := append(make([]byte, 0, min((1+len(reply.Results))*txnResultSize, apijson.LargeList)), beginning...)
-	unencoded := 0 // the size of results that are too large for b, which then has only the text after them
-	if len(reply.Errors) > 0 {
-		code = http.StatusConflict
-		b = apijson.AppendJSON(append(b, `null,"Errors":`...), reply.Errors)
-	} else {
-		var err error
-		if b, err = apijson.AppendUpTo(b, reply.Results, apijson.AppendTxnResult, apijson.LargeList); err != nil {
-			unencoded = len(beginning) + apijson.ListSize(reply.Results, apijson.AppendTxnResult, math.MaxInt)
-		}
-		b = append(b, `,"Errors":null`...)
-	}
-	if meta != nil {
-		b = appendMeta(b, meta)
-		// Only a read waits for memory. A write has already happened, and the client needs its result.
-		if err := r.ReserveForAnswer(unencoded + len(b)); err != nil {
-			return err
-		}
-	}
-	b = append(b, '}')
-	if unencoded == 0 {
-		return r.WriteEncoded(w, code, b)
-	}
-	end := b
-	return r.WriteInParts(w, code, unencoded+len(end), func(w io.Writer) error {
-		io.WriteString(w, beginning) // if this fails, so does the next write
-		if err := apijson.WriteList(w, reply.Results, apijson.AppendTxnResult); err != nil {
-			return err
-		}
-		_, err := w.Write(end)
+	answer, err := a.Servers.AnswerOf(wire.MethodTxnRead, req, reply)
+	if err != nil {
 		return err
-	})
+	}
+	if err := r.ReserveForAnswer(answer.Size()); err != nil {
+		return err
+	}
+	return writeTxn(w, r, &reply.TxnResponse, answer)
 }
 
-// appendMeta appends the fields of a reply's metadata to an object, for answers that include them.
-func appendMeta(b []byte, m *wire.QueryMeta) []byte {
-	object := apijson.AppendJSON(nil, m)
-	return append(append(b, ','), object[1:len(object)-1]...)
+// writeTxn answers with the results, or with status 409 and the reasons why the transaction failed.
+func writeTxn(w http.ResponseWriter, r *handler.Request, reply *wire.TxnResponse, answer *reads.Answer) error {
+	if len(reply.Errors) > 0 {
+		return r.WriteEncoded(w, http.StatusConflict, answer.Body)
+	}
+	return r.WriteAnswer(w, answer)
 }
 
 // auditTxnOp adds the object of an operation to the audit entry, under each name by which the servers may look it up.

@@ -147,8 +147,10 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 	if err != nil {
 		return &reads.Answer{Err: handler.FilterError(err)}
 	}
-	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
-	body, err := apijson.AppendInstances(nil, nodes, onlyPassing, a.MaxResponse)
+	if a.translates(req.Datacenter) {
+		nodes = handler.Convert(nodes, wanInstance)
+	}
+	body, _, err := apijson.Instances(nodes, onlyPassing).Encode(a.Servers.MaxResponse)
 	return &reads.Answer{Body: body, Err: handler.RPCError(err)}
 }
 

@@ -30,7 +30,7 @@ func benchAnswer() []byte {
 			},
 		})
 	}
-	body, _ := apijson.AppendInstances(nil, instances, false, wire.DefaultResponseLimit)
+	body, _, _ := apijson.Instances(instances, false).Encode(wire.DefaultResponseLimit)
 	return body
 }
 

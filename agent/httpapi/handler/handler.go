@@ -6,13 +6,13 @@
 //   - Call is for a method that changes data, or that takes no options such as ?stale. Put Request.WithToken into its request.
 //   - Read is for a read. It adds the token and options such as ?stale and ?index, and sets headers such as X-Consul-Index.
 //   - ReadWithoutIndex is for a read whose reply has no wire.QueryMeta.
-//   - Answer replaces Read for a read that many programs send all the time. It also writes the response, so that requests can share one,
-//     or get it from the cache (read.go).
+//   - Answer replaces Read if the method has a row in apijson.Forms. The server then encodes the JSON. Answer also writes the response, so
+//     that requests can share one, or get it from the cache (read.go).
 //
 // After the first three, the handler responds with Request.WriteJSON, with Request.WriteBool for true or false, or with WriteEmpty. If a
 // type of Consul's client module encodes to the JSON of an answer, handlers use that type.
 //
-// ParseOptions, Send, Fetch and Serve are the steps of Read and Answer. Only routes with unusual needs call them.
+// ParseOptions, Send, NewRead and Serve are the steps of Read and Answer. Only routes with unusual needs call them.
 package handler
 
 import (

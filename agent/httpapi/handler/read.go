@@ -7,10 +7,11 @@ import (
 
 	"lictor/agent/httpapi/cache"
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
-// This file answers the reads that programs send all the time. A reads.Read describes one: its Fetch asks the servers and
+// This file answers the reads whose RPC method has a form in apijson.Forms. A reads.Read describes one: its Fetch asks the servers and
 // returns an encoded answer. Serve decides who calls Fetch:
 //
 //   - With ?cached, the cache calls it and stores the answer (package cache).
@@ -20,33 +21,71 @@ import (
 // Callers who wait for the instances of a service get their answer from a view instead, if there is one. A view is this agent's
 // copy of the instances, which a stream from a server keeps up to date (data/view.go).
 
-// encoder turns the reply of a method into an answer, without its Meta.
-type encoder[P any] = func(reads.Encoders, P) (*reads.Answer, error)
+// ErrEmptyNotFound is the answer if nothing was found: a status without a text.
+var ErrEmptyNotFound = Errorf(http.StatusNotFound, "")
 
-// Fetch sends a read to the servers, and encodes the reply. It is the usual body of a reads.FetchFunc.
-func (s *Servers) Fetch[R any, P withMeta[R]](ctx context.Context, method string, req wire.ReadRequest, encode encoder[P]) (*reads.Answer, error) {
-	reply, err := s.Send[R, P](ctx, method, req)
+// Answer answers a read with one call of a method.
+func (s *Servers) Answer(w http.ResponseWriter, r *Request, kind ReadKind, method string, req wire.ReadRequest) error {
+	return s.AnswerRead(w, r, kind, s.NewRead(method, req, nil))
+}
+
+// AnswerRead is like Answer, for a result of NewRead.
+func (s *Servers) AnswerRead(w http.ResponseWriter, r *Request, kind ReadKind, read reads.Read) error {
+	if err := s.ParseOptions(r, kind, read.Req.Options()); err != nil {
+		return err
+	}
+	return s.Serve(w, r, kind, read)
+}
+
+// NewRead returns the read that calls a method, and asks the servers for JSON. If edit is not nil, the read asks for the objects instead,
+// and calls edit before it encodes them. edit may set the fields of the reply, but must not change what they refer to. If edit depends on
+// anything but req, the caller must add that to the name of the read.
+func (s *Servers) NewRead(method string, req wire.ReadRequest, edit func(apijson.Reply)) reads.Read {
+	form := apijson.Forms[method]
+	req.Options().WantJSON = edit == nil
+	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
+		reply, err := s.send(ctx, method, req, form.NewReply)
+		if err != nil {
+			return nil, err
+		}
+		if edit != nil {
+			edit(reply)
+		}
+		return s.AnswerOf(method, req, reply)
+	}
+	return reads.Read{Name: method, Req: req, Fetch: fetch}
+}
+
+// AnswerOf returns the answer with the JSON in the reply of a method. If the servers have sent the objects, AnswerOf encodes them.
+func (s *Servers) AnswerOf(method string, req wire.ReadRequest, reply apijson.Reply) (*reads.Answer, error) {
+	meta := reply.Meta()
+	if meta.JSON != nil {
+		return &reads.Answer{Meta: *meta, Body: meta.JSON.Body}, nil
+	}
+	answer, err := s.Encode(apijson.Forms[method].Document(req, reply))
 	if err != nil {
 		return nil, err
 	}
-	answer, err := encode(s.Encoders, reply)
-	if err != nil {
-		return nil, RPCError(err)
-	}
-	answer.Meta = *reply.Meta()
+	answer.Meta = *meta
 	return answer, nil
 }
 
-// Answer answers a read with one call of a method.
-func (s *Servers) Answer[R any, P withMeta[R]](w http.ResponseWriter, r *Request, kind ReadKind, method string, req wire.ReadRequest,
-	encode encoder[P]) error {
-	if err := s.ParseOptions(r, kind, req.Options()); err != nil {
+// Encode returns the answer with a document.
+func (s *Servers) Encode(d *apijson.Document) (*reads.Answer, error) {
+	if d.NotFound {
+		return &reads.Answer{Err: ErrEmptyNotFound}, nil
+	}
+	answer, err := s.Encoders.Encode(d, s.MaxResponse)
+	return answer, RPCError(err)
+}
+
+// EncodeAndWrite answers with a document that is not the result of a read from the servers.
+func (r *Request) EncodeAndWrite(w http.ResponseWriter, d *apijson.Document) error {
+	answer, err := r.env.Servers.Encode(d)
+	if err != nil {
 		return err
 	}
-	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		return s.Fetch(ctx, method, req, encode)
-	}
-	return s.Serve(w, r, kind, reads.Read{Name: method, Req: req, Fetch: fetch})
+	return r.WriteReserved(w, answer)
 }
 
 // Serve answers a read from the cache, from a shared call, or from a call of its own. It may park a blocking query (parked.go), so the

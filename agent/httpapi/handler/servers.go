@@ -11,6 +11,7 @@ import (
 
 	"lictor/agent/httpapi/cache"
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
@@ -27,6 +28,7 @@ type Servers struct {
 
 	HoldTimeout       time.Duration // performance.rpc_hold_timeout
 	DiscoveryMaxStale time.Duration // discovery_max_stale; 0: reads go to the leader by default
+	MaxResponse       int           // limits.max_response_size, bytes
 	NoCache           bool          // ignore ?cached
 
 	// Stopping ends when the agent begins to stop. Requests then have DrainTimeout to finish.
@@ -107,6 +109,15 @@ type withMeta[R any] interface {
 // Send sends a read to the servers. If the answer is older than the read allows, Send asks the leader. If the agent begins to
 // stop during a blocking query, Send repeats the read without waiting, so that the client still gets an answer.
 func (s *Servers) Send[R any, P withMeta[R]](ctx context.Context, method string, req wire.ReadRequest) (P, error) {
+	reply, err := s.send(ctx, method, req, func() apijson.Reply { return P(new(R)) })
+	if err != nil {
+		return nil, err
+	}
+	return reply.(P), nil
+}
+
+// send is Send for the type of reply that newReply returns.
+func (s *Servers) send(ctx context.Context, method string, req wire.ReadRequest, newReply func() apijson.Reply) (apijson.Reply, error) {
 	o := req.Options()
 	deadline := time.Now().Add(o.MaxQueryTime)
 	if o.MinQueryIndex > 0 { // for other calls, the connection pool has a timeout
@@ -116,7 +127,7 @@ func (s *Servers) Send[R any, P withMeta[R]](ctx context.Context, method string,
 		defer cancel()
 	}
 	for {
-		reply := P(new(R))
+		reply := newReply()
 		if err := s.RPC(ctx, method, req, reply); err != nil {
 			if o.MinQueryIndex > 0 && s.Stopping.Err() != nil {
 				// The agent stops: answer now, as if the wait were over.
@@ -124,6 +135,11 @@ func (s *Servers) Send[R any, P withMeta[R]](ctx context.Context, method string,
 				shortCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.DrainTimeout/2)
 				defer cancel()
 				ctx = shortCtx
+				continue
+			}
+			if o.WantJSON && errors.Is(err, wire.ErrResponseTooLarge) { // the objects may be smaller than their JSON
+				o.WantJSON = false
+				reads.WaitUntil(o, deadline)
 				continue
 			}
 			return nil, RPCError(err)
@@ -134,7 +150,7 @@ func (s *Servers) Send[R any, P withMeta[R]](ctx context.Context, method string,
 			reads.WaitUntil(o, deadline) // does not wait: it sets the wait time of the next call to what remains
 			continue
 		}
-		reply.Meta().ConsistencyLevel = consistency(o)
+		reply.Meta().ConsistencyLevel = o.Consistency() // this agent, and not the server, adds it to the answer
 		return reply, nil
 	}
 }
@@ -157,18 +173,6 @@ func (s *Servers) SendToLictor[R any, P withMeta[R]](ctx context.Context, method
 		s.missingMethods.Store(key, time.Now())
 	}
 	return reply, err
-}
-
-// consistency returns the name of the consistency that a read has asked for. This agent, and not the server, adds it to the
-// answer.
-func consistency(o *wire.QueryOptions) string {
-	switch {
-	case o.RequireConsistent:
-		return "consistent"
-	case o.AllowStale:
-		return "stale"
-	}
-	return "leader"
 }
 
 // Read parses the options of the request, calls the servers, and sets the headers of the

@@ -38,7 +38,7 @@ func (a *API) Checks(w http.ResponseWriter, r *handler.Request) error {
 	}
 	handler.MarkFiltered(w, someHidden, caller, acl.Node, acl.Service)
 	encode := func(b []byte) []byte { return apijson.AppendMap(b, out, `{}`, apijson.AppendCheck) }
-	return r.WriteReserved(w, a.Encoders.Encode(len(out), encode))
+	return r.EncodeAndWrite(w, apijson.Object(len(out), encode))
 }
 
 // CheckRegister serves PUT /v1/agent/check/register.

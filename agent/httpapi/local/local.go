@@ -13,7 +13,6 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl/tokens"
-	"lictor/agent/httpapi/reads"
 	"lictor/agent/services/registry"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
@@ -27,7 +26,6 @@ type API struct {
 	Node       string // this agent's name
 	Agent      Agent
 	Log        hclog.Logger
-	Encoders   reads.Encoders
 	Summaries  Metrics
 	Prometheus *telemetry.Prometheus // nil: off
 

@@ -13,7 +13,7 @@ type Answer struct {
 	Meta wire.QueryMeta
 	Body []byte
 	Err  error // to answer with in place of a body
-	// FoundNothing means that Body is an object around an empty list.
+	// FoundNothing means that Body is an empty list, or an object around one.
 	FoundNothing bool
 
 	// Write replaces Body for a very large list, which is encoded while it is sent. It writes WriteSize bytes. The cache takes no such answer.

@@ -19,6 +19,7 @@ import (
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/memory"
+	"lictor/internal/refresh"
 	rpcserver "lictor/rpc/server"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
@@ -73,7 +74,7 @@ type API struct {
 	cfg       Config
 	log       hclog.Logger
 	calls     *call.Methods
-	encoded   encodedAnswers
+	encoded   *refresh.Cache[string, encodedAnswer]
 	nameLocks lockTable
 }
 
@@ -83,7 +84,8 @@ func New(cfg Config, calls *call.Methods) *API {
 	cfg.MaxResponse = cmp.Or(cfg.MaxResponse, wire.DefaultResponseLimit)
 	cfg.FailoverNext = cmp.Or(cfg.FailoverNext, time.Second)
 	cfg.FailoverTotal = cmp.Or(cfg.FailoverTotal, 7*time.Second)
-	e := &API{cfg: cfg, log: cfg.Log, calls: calls, encoded: newEncodedAnswers(memory.EncodedAnswers.Bytes())}
+	encoded := refresh.New[string, encodedAnswer](refresh.Config{Bytes: memory.EncodedAnswers.Bytes()})
+	e := &API{cfg: cfg, log: cfg.Log, calls: calls, encoded: encoded}
 	for _, methods := range [][]call.Method{
 		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(),
 		e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(), e.needsMethods(),

@@ -14,26 +14,29 @@ import (
 	"lictor/rpc/wire"
 )
 
-// encodedAsPlain returns the encoded answer to a request. It fails the test if the plain
-// answer, encoded here, is different.
-func encodedAsPlain(t *testing.T, e *server.Methods, req wire.ServiceNodesJSONRequest) string {
+// encodedAsPlain returns the JSON for a request that wants it. It fails the test if the plain answer, encoded here, is different.
+func encodedAsPlain(t *testing.T, e *server.Methods, req wire.ServiceSpecificRequest) string {
 	t.Helper()
-	plain := servertest.AnswerTo[wire.IndexedCheckServiceNodes](t, e, "Health.ServiceNodes", &req.ServiceSpecificRequest)
-	body, _ := apijson.AppendInstances(nil, plain.Nodes, req.Passing, wire.DefaultResponseLimit)
-	want := string(body)
-	got := servertest.AnswerTo[wire.EncodedAnswer](t, e, "Health.ServiceNodesJSON", &req)
-	if string(got.Body) != want {
-		t.Errorf("%+v:\n%s\nplain:\n%s", req, got.Body, want)
+	ask := func(wantJSON bool) (string, wire.QueryMeta) {
+		req.WantJSON = wantJSON
+		reply := servertest.AnswerTo[wire.IndexedCheckServiceNodes](t, e, "Health.ServiceNodes", &req)
+		body, _, _ := apijson.Instances(reply.Nodes, false).Encode(wire.DefaultResponseLimit)
+		if reply.JSON != nil {
+			body, reply.JSON = reply.JSON.Body, nil
+		}
+		return string(body), reply.QueryMeta
 	}
-	if got.QueryMeta != plain.QueryMeta {
-		t.Errorf("%+v: %+v, plain %+v", req, got.QueryMeta, plain.QueryMeta)
+	want, wantMeta := ask(false)
+	got, meta := ask(true)
+	if got != want || meta != wantMeta {
+		t.Errorf("%+v:\n%+v %s\nplain:\n%+v %s", req, meta, got, wantMeta, want)
 	}
-	return string(got.Body)
+	return got
 }
 
 func TestEncodedAsPlain(t *testing.T) {
 	e, r := servertest.Alone(t)
-	var rows []wire.ServiceNodesJSONRequest
+	var rows []wire.ServiceSpecificRequest
 	for _, s := range []wire.ServiceSpecificRequest{
 		{ServiceName: "web"},
 		{ServiceName: "WEB"},
@@ -51,8 +54,12 @@ func TestEncodedAsPlain(t *testing.T) {
 		{ServiceName: "web", Source: wire.QuerySource{Datacenter: "dc1", Node: "n3"}},
 		{ServiceName: "web", Connect: true},
 		{ServiceName: "web", Ingress: true},
+		{ServiceName: "web", PeerName: "east"},
+		{ServiceName: "web", IndexOnly: true},
 	} {
-		rows = append(rows, wire.ServiceNodesJSONRequest{ServiceSpecificRequest: s}, wire.ServiceNodesJSONRequest{ServiceSpecificRequest: s, Passing: true})
+		passing := s
+		passing.HealthFilterType = wire.HealthFilterPassing
+		rows = append(rows, s, passing)
 	}
 	last := map[int]string{}
 	changed := func(what string, want bool) {
@@ -90,24 +97,24 @@ func TestEncodedAsPlain(t *testing.T) {
 	fill(t, e)
 	changed("back again", true)
 
-	servertest.Refused(t, e, "Health.ServiceNodesJSON", &wire.ServiceNodesJSONRequest{}, "Must provide service name")
 	bad := wire.ServiceSpecificRequest{ServiceName: "web", QueryOptions: wire.QueryOptions{Filter: "=="}}
 	plain := e.Call(servertest.Context(t), "Health.ServiceNodes", &bad, nil)
-	servertest.Refused(t, e, "Health.ServiceNodesJSON", &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: bad}, plain.Error())
+	bad.WantJSON = true
+	servertest.Refused(t, e, "Health.ServiceNodes", &bad, plain.Error())
 }
 
 // Two requests that differ in any field do not share an answer.
 func TestEncodedAnswersAreToldApart(t *testing.T) {
 	e, _ := servertest.Alone(t)
 	fill(t, e)
-	tags := func(tags ...string) wire.ServiceNodesJSONRequest {
-		return wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "web", TagFilter: true, ServiceTags: tags}}
+	tags := func(tags ...string) wire.ServiceSpecificRequest {
+		return wire.ServiceSpecificRequest{ServiceName: "web", TagFilter: true, ServiceTags: tags}
 	}
-	meta := func(m map[string]string) wire.ServiceNodesJSONRequest {
-		return wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "web", NodeMetaFilters: m}}
+	meta := func(m map[string]string) wire.ServiceSpecificRequest {
+		return wire.ServiceSpecificRequest{ServiceName: "web", NodeMetaFilters: m}
 	}
 	for range 2 {
-		for _, req := range []wire.ServiceNodesJSONRequest{
+		for _, req := range []wire.ServiceSpecificRequest{
 			tags("common"), tags("common", "t1"), tags("commont1"), tags("\x06common\x02t1"), tags("t1"), tags("rack", "n1"),
 			meta(map[string]string{"rack": "n1"}), meta(map[string]string{"rackn1": ""}), meta(map[string]string{"ra": "ckn1"}),
 		} {
@@ -121,7 +128,7 @@ func TestEncodedAnswersAreBounded(t *testing.T) {
 	e, _ := servertest.Alone(t)
 	fill(t, e)
 	for i := range 1000 {
-		req := wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "web", TagFilter: true, ServiceTags: []string{fmt.Sprint(i)}}}
+		req := wire.ServiceSpecificRequest{ServiceName: "web", TagFilter: true, ServiceTags: []string{fmt.Sprint(i)}}
 		if got := encodedAsPlain(t, e, req); got != "[]" {
 			t.Fatalf("tag %d: %s", i, got)
 		}
@@ -131,10 +138,11 @@ func TestEncodedAnswersAreBounded(t *testing.T) {
 			Service: &wire.NodeService{Service: "big", Tags: []string{strings.Repeat("x", 10_000)}}})
 	}
 	for i := range 100 {
-		req := wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "big"}}
+		req := wire.ServiceSpecificRequest{ServiceName: "big"}
+		req.WantJSON = true
 		req.Filter = fmt.Sprintf("Service.Port != %d", i+1)
-		if got := servertest.AnswerTo[wire.EncodedAnswer](t, e, "Health.ServiceNodesJSON", &req); len(got.Body) < 600_000 {
-			t.Fatalf("%d bytes", len(got.Body))
+		if got := servertest.AnswerTo[wire.IndexedCheckServiceNodes](t, e, "Health.ServiceNodes", &req); len(got.JSON.Body) < 600_000 {
+			t.Fatalf("%d bytes", len(got.JSON.Body))
 		}
 		if n, size := e.Data.CachedAnswers(); size > memory.EncodedAnswers.Bytes() || n == 0 {
 			t.Fatalf("%d answers of %d bytes are kept", n, size)
@@ -146,13 +154,13 @@ func TestEncodedAnswerBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, _ := servertest.Alone(t)
 		fill(t, e)
-		req := wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "web"}}
-		req.MinQueryIndex = servertest.AnswerTo[wire.EncodedAnswer](t, e, "Health.ServiceNodesJSON", &req).Index
-		req.MaxQueryTime = time.Minute
-		got := make(chan wire.EncodedAnswer, 1)
+		req := wire.ServiceSpecificRequest{ServiceName: "web"}
+		req.MinQueryIndex = servertest.AnswerTo[wire.IndexedCheckServiceNodes](t, e, "Health.ServiceNodes", &req).Index
+		req.MaxQueryTime, req.WantJSON = time.Minute, true
+		got := make(chan wire.IndexedCheckServiceNodes, 1)
 		go func() {
-			var reply wire.EncodedAnswer
-			if err := e.Call(t.Context(), "Health.ServiceNodesJSON", &req, &reply); err != nil {
+			var reply wire.IndexedCheckServiceNodes
+			if err := e.Call(t.Context(), "Health.ServiceNodes", &req, &reply); err != nil {
 				t.Error(err)
 			}
 			got <- reply
@@ -169,7 +177,7 @@ func TestEncodedAnswerBlocks(t *testing.T) {
 		if len(got) == 0 {
 			t.Fatal("not woken")
 		}
-		if reply := <-got; !strings.Contains(string(reply.Body), `"n9"`) || reply.Index <= req.MinQueryIndex {
+		if reply := <-got; !strings.Contains(string(reply.JSON.Body), `"n9"`) || reply.Index <= req.MinQueryIndex {
 			t.Errorf("%+v", reply.QueryMeta)
 		}
 	})
@@ -180,7 +188,7 @@ func TestEncodedAnswerThroughAFollower(t *testing.T) {
 	_, nodes := servertest.StartCluster(t, "a", "b")
 	fill(t, nodes[0].Methods)
 	for _, stale := range []bool{false, true} {
-		req := wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "web"}, Passing: true}
+		req := wire.ServiceSpecificRequest{ServiceName: "web"}
 		req.AllowStale = stale
 		if got := encodedAsPlain(t, nodes[1].Methods, req); strings.Count(got, `"Checks"`) != 3 {
 			t.Error(got)
@@ -193,12 +201,13 @@ func BenchmarkHealthServiceNodesJSON(b *testing.B) {
 	for i := range 50 {
 		servertest.Register(b, e, "n"+strings.Repeat("x", i), "web", "common")
 	}
-	req := &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "web"}}
+	req := &wire.ServiceSpecificRequest{ServiceName: "web"}
+	req.WantJSON = true
 	b.ReportAllocs()
 	for b.Loop() {
-		var reply wire.EncodedAnswer
-		if err := e.Call(b.Context(), "Health.ServiceNodesJSON", req, &reply); err != nil || len(reply.Body) < 10_000 {
-			b.Fatal(err, len(reply.Body))
+		var reply wire.IndexedCheckServiceNodes
+		if err := e.Call(b.Context(), "Health.ServiceNodes", req, &reply); err != nil || len(reply.JSON.Body) < 10_000 {
+			b.Fatal(err, len(reply.JSON.Body))
 		}
 	}
 }

@@ -1,18 +1,14 @@
 package data
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/maphash"
-	"maps"
 	"slices"
-	"strconv"
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
-	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
@@ -25,12 +21,7 @@ func (e *API) healthMethods() []call.Method {
 		call.Read(e.calls, wire.MethodHealthNodeChecks, call.OnlyIf(seesAskedNode, readableChecks).Within(nodeChecksScope), requireNodeName, e.nodeChecks),
 		call.Read(e.calls, wire.MethodHealthServiceChecks,
 			call.OnlyIf(seesInstancesOf, readableChecks).Within(instancesScope), requireServiceName, e.serviceChecks),
-		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.InHandler.Within(instancesScope), checkInstancesRequest, e.healthServiceNodes),
-		call.ReadAs(e.calls, wire.MethodHealthServiceNodesJSON, call.InHandler.Within(func(a *call.Asker, req *wire.ServiceNodesJSONRequest) acl.Scope {
-			return instancesScope(a, &req.ServiceSpecificRequest)
-		}), func(req *wire.ServiceNodesJSONRequest) error {
-			return checkInstancesRequest(&req.ServiceSpecificRequest)
-		}, e.healthServiceNodesJSON),
+		call.ReadAs(e.calls, wire.MethodHealthServiceNodes, call.InHandler.Within(instancesScope), checkInstancesRequest, e.cachedServiceNodes),
 		call.ReadAs(e.calls, wire.MethodHealthFailing, call.InHandler.Within(failingScope), nil, e.healthFailing),
 	}
 }
@@ -143,65 +134,4 @@ func epoch(a *call.Asker, s *state.Store) uint64 {
 	return 1 | maphash.Comparable(epochSeed, struct {
 		store, rights uint64
 	}{s.ID(), a.Stamp()})
-}
-
-// healthServiceNodesJSON is like healthServiceNodes, but replies with the JSON of the HTTP API. Only Lictor agents call
-// it. The encoded answer is cached, and serves all equal requests, from any agent, until the service changes.
-//
-// These answers are not cached:
-//   - Answers for callers that may not see every instance.
-//   - Answers that are sorted by distance, because a change of a coordinate does not change their index.
-//   - Answers for gateways or for a peer, which are always empty.
-func (e *API) healthServiceNodesJSON(
-	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceNodesJSONRequest, reply *wire.EncodedAnswer,
-) (uint64, error) {
-	alwaysEmpty := req.Ingress || req.ForPeer()
-	cacheable := req.Source.NearNode() == "" && !alwaysEmpty && seesAllInstances(a, req.ServiceName)
-	var keyBuffer [256]byte
-	var key []byte
-	if cacheable {
-		key = serviceNodesKey(keyBuffer[:0], req)
-		idx := s.HealthIndex(ws, req.ServiceName)
-		if body, ok := e.encoded.get(s.AbandonCh(), key, idx); ok {
-			reply.Body = body
-			return idx, nil
-		}
-	}
-	var unencoded wire.IndexedCheckServiceNodes
-	fullReq := req.ServiceSpecificRequest
-	fullReq.IndexOnly = false // the cache gives this answer to other callers too, so it must be complete
-	idx, err := e.healthServiceNodes(a, s, ws, &fullReq, &unencoded)
-	if err != nil {
-		return idx, err
-	}
-	reply.QueryMeta = unencoded.QueryMeta
-	reply.Body, err = apijson.AppendInstances(nil, unencoded.Nodes, req.Passing, e.cfg.MaxResponse)
-	if err != nil {
-		return idx, err
-	}
-	if cacheable {
-		e.encoded.put(s.AbandonCh(), key, idx, reply.Body)
-	}
-	return idx, nil
-}
-
-// serviceNodesKey appends to b the parts of a request on which a cached answer depends. Each
-// part follows its length, so two different requests never have the same key.
-func serviceNodesKey(b []byte, req *wire.ServiceNodesJSONRequest) []byte {
-	appendPart := func(s string) { b = append(binary.AppendUvarint(b, uint64(len(s))), s...) }
-	appendPart(req.ServiceName)
-	appendPart(req.Filter)
-	appendPart(strconv.FormatBool(req.Passing))
-	appendPart(strconv.FormatBool(req.Connect))
-	appendPart(strconv.Itoa(req.HealthFilterType))
-	tags := tagsOf(&req.ServiceSpecificRequest)
-	b = binary.AppendUvarint(b, uint64(len(tags)))
-	for _, tag := range tags {
-		appendPart(tag)
-	}
-	for _, k := range slices.Sorted(maps.Keys(req.NodeMetaFilters)) {
-		appendPart(k)
-		appendPart(req.NodeMetaFilters[k])
-	}
-	return b
 }

@@ -97,9 +97,8 @@ func TestHealthFilterType(t *testing.T) {
 				req := request(filterType)
 				tc.change(&req)
 				plain := servertest.AnswerTo[wire.IndexedCheckServiceNodes](t, e, "Health.ServiceNodes", &req)
-				encoded := servertest.AnswerTo[wire.EncodedAnswer](t, e, "Health.ServiceNodesJSON", &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: req})
 				var decoded []wire.CheckServiceNode
-				if err := json.Unmarshal(encoded.Body, &decoded); err != nil {
+				if err := json.Unmarshal([]byte(encodedAsPlain(t, e, req)), &decoded); err != nil {
 					t.Fatal(err)
 				}
 				if want := tc.want[filterType]; nodes(plain.Nodes) != want || nodes(decoded) != want {

@@ -1,38 +1,11 @@
-package data
+package apijson
 
 import (
-	"net/http"
 	"slices"
 	"strings"
 
-	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/reads"
-	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
-
-// This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
-
-// UINodes serves GET /v1/internal/ui/nodes.
-func (a *API) UINodes(w http.ResponseWriter, r *handler.Request) error {
-	encode := func(enc reads.Encoders, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
-		return enc.List(reply, reply.Dump, apijson.AppendNodeInfo), nil
-	}
-	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodInternalNodeDump, r.DatacenterRequest(), encode)
-}
-
-// UINode serves GET /v1/internal/ui/node/NODE.
-func (a *API) UINode(w http.ResponseWriter, r *handler.Request) error {
-	reply, err := a.Servers.Read[wire.IndexedNodeDump](w, r, handler.PlainRead, wire.MethodInternalNodeInfo, nodeRequest(r))
-	if err != nil {
-		return err
-	}
-	if len(reply.Dump) == 0 {
-		return errEmptyNotFound
-	}
-	node := reply.Dump[0]
-	return r.WriteReserved(w, a.Servers.Encoders.Encode(reads.Weight(node), func(b []byte) []byte { return apijson.AppendNodeInfo(b, node) }))
-}
 
 // serviceSummary is a service in the UI's list of services.
 type serviceSummary struct {
@@ -54,16 +27,6 @@ type serviceSummary struct {
 	Since                string `json:",omitempty"` // since when a check has had the status in worst (RFC 3339)
 
 	worst wire.Trouble // the worst state of the instances that are not in maintenance mode
-}
-
-// UIServices serves GET /v1/internal/ui/services.
-func (a *API) UIServices(w http.ResponseWriter, r *handler.Request) error {
-	req := &wire.ServiceDumpRequest{Datacenter: r.DC(), Source: r.Near()}
-	reply, err := a.Servers.Read[wire.IndexedCheckServiceNodes](w, r, handler.PlainRead, wire.MethodInternalServiceDump, req)
-	if err != nil {
-		return err
-	}
-	return r.WriteJSON(w, summaries(reply.Nodes))
 }
 
 // summaries returns one summary for each service name, with the numbers of its instances
@@ -145,15 +108,4 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 		s.InstancesCritical++
 	}
 	s.Since = s.worst.Since
-}
-
-// UICatalogOverview serves GET /v1/internal/ui/catalog-overview.
-func (a *API) UICatalogOverview(w http.ResponseWriter, r *handler.Request) error {
-	reply, err := a.Servers.Read[wire.CatalogOverview](w, r, handler.PlainRead, wire.MethodInternalCatalogOverview, r.DatacenterRequest())
-	if err != nil {
-		return err
-	}
-	return r.WriteJSON(w, struct{ Nodes, Services, Checks []wire.HealthSummary }{
-		handler.OrEmpty(reply.Nodes), handler.OrEmpty(reply.Services), handler.OrEmpty(reply.Checks),
-	})
 }
