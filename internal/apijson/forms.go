@@ -200,7 +200,7 @@ func tokens(req *wire.ACLListRequest, r *wire.ACLListReply[wire.ACLToken]) *Docu
 	if req.ServiceName != "" { // a Consul server may ignore ServiceName
 		list = slices.DeleteFunc(slices.Clone(list), func(t *wire.ACLToken) bool { return !t.HasService(req.ServiceName) })
 	}
-	return List(list, func(b []byte, t *wire.ACLToken) []byte { return AppendJSON(b, TokenOf(t, r.Uses[t.AccessorID])) })
+	return List(list, func(b []byte, t *wire.ACLToken) []byte { return appendToken(b, t, r.Uses[t.AccessorID]) })
 }
 
 func aclList[T any](appendItem func([]byte, *T) []byte) Form {
