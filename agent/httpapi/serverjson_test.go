@@ -144,7 +144,7 @@ func TestServersAndAgentsEncodeTheSame(t *testing.T) {
 		for _, request := range requests {
 			const root = servertest.RootSecret
 			for _, v := range []struct{ option, token string }{
-				{"", root}, {"", someRights}, {"stale&pretty", root}, {"consistent&index=1", root}, {"index=99999&wait=1ms", someRights},
+				{"", root}, {"", someRights}, {"stale&pretty", root}, {"consistent&index=1&wait=1ms", root}, {"index=99999&wait=1ms", someRights},
 			} {
 				want := respond(plain, request, v.option, v.token)
 				if v.token == root && !strings.HasPrefix(want, status) {
