@@ -1,7 +1,6 @@
 package local
 
 import (
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -112,13 +111,11 @@ func (a *API) HealthByName(w http.ResponseWriter, r *handler.Request) error {
 	if err := r.Require(acl.Service, name, acl.Read); err != nil {
 		return err
 	}
-	services := a.Agent.Registry().Services()
-	maps.DeleteFunc(services, func(_ string, s *wire.NodeService) bool { return !wire.SameName(s.Service, name) })
 	code, reason := http.StatusNotFound, "ServiceName "+name[:min(len(name), 200)]+" Not Found"
 	list := []localHealth{}
 	worstState := wire.HealthPassing
-	for _, id := range slices.Sorted(maps.Keys(services)) {
-		h := a.healthOf(services[id])
+	for _, s := range a.Agent.Registry().ServicesNamed(name) {
+		h := a.healthOf(s)
 		list = append(list, h)
 		worstState = worst(worstState, h.AggregatedStatus)
 		code, reason = healthCode[worstState], worstState

@@ -293,12 +293,25 @@ func (reg *Registry) putServiceLocked(svc *Service) {
 
 // setServiceLocked gives a service a new entry for the catalog.
 func (reg *Registry) setServiceLocked(e *service, ns *wire.NodeService) {
-	k := keyOf(e.id)
+	k, name := keyOf(e.id), keyOf(ns.Service)
+	if e.ns != nil {
+		reg.unlistNameLocked(e)
+	}
 	e.ns = ns
+	reg.servicesNamed[name] = append(reg.servicesNamed[name], e)
 	for _, c := range reg.checksOf[k] {
 		reg.copyServiceFieldsLocked(c)
 	}
 	reg.notifyChangedLocked(k)
+}
+
+// unlistNameLocked removes a service from reg.servicesNamed.
+func (reg *Registry) unlistNameLocked(e *service) {
+	name := keyOf(e.ns.Service)
+	reg.servicesNamed[name] = slices.DeleteFunc(reg.servicesNamed[name], func(other *service) bool { return other == e })
+	if len(reg.servicesNamed[name]) == 0 {
+		delete(reg.servicesNamed, name)
+	}
 }
 
 // putCheckLocked adds or replaces a check, and starts it.
@@ -375,6 +388,7 @@ func (reg *Registry) deregister(id string) error {
 	}
 	reg.removedServices[k] = removal{id: id, token: svc.svc.Token, inCatalog: svc.accepted}
 	delete(reg.services, k)
+	reg.unlistNameLocked(svc)
 	delete(reg.deadTokens, keyOf("service "+id))
 	reg.unsentServices.remove(svc)
 	reg.notifyChangedLocked(k)

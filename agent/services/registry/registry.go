@@ -139,6 +139,7 @@ type Registry struct {
 	lastWrite         time.Time // when a change was last sent to the servers
 	discardOutput     bool
 	services          map[key]*service
+	servicesNamed     map[key][]*service // services by the name in their ns
 	checks            map[key]*check
 	checksOf          map[key]map[key]*check // checks by service; "" has the node-level checks
 	unsentServices    set[*service]          // missing from the catalog, or outdated there
@@ -251,7 +252,7 @@ func New(cfg Config) (*Registry, error) {
 		cfg: cfg, log: cfg.Log, node: &cfg.Node, discardOutput: cfg.DiscardOutput,
 		pushRequested: make(chan struct{}, 1), compareRequested: make(chan struct{}, 1), clusterCompareRequested: make(chan struct{}, 1),
 		sending: make(chan struct{}, 1), waiting: map[key]chan struct{}{}, queue: queue{emptied: make(chan struct{}, 1)},
-		services: map[key]*service{}, checks: map[key]*check{}, checksOf: map[key]map[key]*check{},
+		services: map[key]*service{}, servicesNamed: map[key][]*service{}, checks: map[key]*check{}, checksOf: map[key]map[key]*check{},
 		removedServices: map[key]removal{}, removedChecks: map[key]removal{}, deadTokens: map[key]string{},
 	}
 	if cfg.DataDir != "" {
@@ -277,6 +278,18 @@ func (reg *Registry) Services() map[string]*wire.NodeService {
 	for _, e := range reg.services {
 		out[e.id] = e.ns
 	}
+	return out
+}
+
+// ServicesNamed returns the services with this name, ignoring case, sorted by ID. The caller must not change the services.
+func (reg *Registry) ServicesNamed(name string) []*wire.NodeService {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	var out []*wire.NodeService
+	for _, e := range reg.servicesNamed[keyOf(name)] {
+		out = append(out, e.ns)
+	}
+	slices.SortFunc(out, func(a, b *wire.NodeService) int { return strings.Compare(a.ID, b.ID) })
 	return out
 }
 
