@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"lictor/internal/atomicfile"
@@ -85,5 +86,25 @@ func TestAnUnchangedFileIsKept(t *testing.T) {
 		}
 		path = link
 		stat("tw", 0o600) // a link to the same content is replaced
+	}
+}
+
+func TestOnlyASmallUnsyncedFileIsOverwritten(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		size     int
+		mode     fs.FileMode // before the write
+		sameFile bool
+	}{{512, 0o600, true}, {513, 0o600, false}, {512, 0o644, false}} {
+		path, content := filepath.Join(t.TempDir(), "file"), strings.Repeat("b", tt.size)
+		if err := atomicfile.Write(path, make([]byte, tt.size), tt.mode); err != nil {
+			t.Fatal(err)
+		}
+		before, _ := os.Lstat(path)
+		err := atomicfile.WriteUnsynced(path, []byte(content), 0o600)
+		after, _ := os.Lstat(path)
+		if b, _ := os.ReadFile(path); err != nil || string(b) != content || os.SameFile(before, after) != tt.sameFile {
+			t.Errorf("%+v: same file %t, content %q, %v", tt, os.SameFile(before, after), b, err)
+		}
 	}
 }

@@ -7,7 +7,7 @@
 // catalog, except those that the servers create themselves: the service consul, and the checks wire.SerfHealth
 // and wire.VoterHealth.
 //
-// Files have mode 0600. They are written to a temporary name and then renamed. A file
+// Files have mode 0600. Registrations are written to a temporary name and then renamed. A file
 // that cannot be read is logged, ignored and kept, because it may be all that is left of
 // a registration.
 package registry
