@@ -167,6 +167,8 @@ type Agent struct {
 	checkup  *checkup.Checkup
 	examiner *checkup.Examiner
 
+	shownConfig atomic.Pointer[encodedConfig] // see debugConfig
+
 	// The encryption of the cluster.
 	gatherer *encryption.Gatherer // collects the encryption reports of the other agents
 	status   *status.Reader

@@ -1,15 +1,18 @@
 package agent
 
 import (
+	"encoding/json"
 	"math"
 	"runtime"
 	"runtime/debug"
 	"strconv"
 	"strings"
+	"weak"
 
 	"lictor/agent/config"
 	"lictor/agent/httpapi/local"
 	"lictor/agent/httpapi/sockets"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -131,10 +134,35 @@ func (a *Agent) Self() local.Self {
 			Lictor:            version.String(),
 			BuildDate:         version.Get().BuildDate,
 		},
-		DebugConfig: config.DebugConfig(withBoundHTTPS(cfg, a.listeners), a.nodeID, a.AccessControl().DefaultPolicy),
+		DebugConfig: a.debugConfig(cfg),
 		Coord:       coord,
 		Meta:        nodeMeta(cfg),
 	}
+}
+
+// encodedConfig is the DebugConfig of /v1/agent/self, with all that it depends on.
+type encodedConfig struct {
+	source configSource
+	json   json.RawMessage
+}
+
+type configSource struct {
+	cfg           weak.Pointer[config.Config] // weak, so that a reload frees the old configuration
+	httpsIsOpen   bool
+	defaultPolicy string
+}
+
+// debugConfig returns the settings without secrets. Encoding them would be most of the work for /v1/agent/self, which many programs and
+// commands call first, so the result is kept until a setting changes.
+func (a *Agent) debugConfig(cfg *config.Config) json.RawMessage {
+	source := configSource{weak.Make(cfg), a.listeners.Has(sockets.HTTPS), a.AccessControl().DefaultPolicy}
+	last := a.shownConfig.Load()
+	if last == nil || last.source != source {
+		settings := config.DebugConfig(withBoundHTTPS(cfg, a.listeners), a.nodeID, source.defaultPolicy)
+		last = &encodedConfig{source, apijson.AppendJSON(nil, settings)}
+		a.shownConfig.Store(last)
+	}
+	return last.json
 }
 
 // info returns what this agent tells other agents about itself.

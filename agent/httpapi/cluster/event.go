@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"encoding/base64"
 	"encoding/binary"
 	"encoding/hex"
 	"net/http"
@@ -10,6 +11,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/handler"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
@@ -60,14 +62,31 @@ func (a *API) EventList(w http.ResponseWriter, r *handler.Request) error {
 		// With ?name, the header about filtered results would tell the caller that a hidden event of that name exists.
 		handler.MarkFiltered(w, someHidden && !r.Params.Has("name"), c, acl.Event)
 		w.Header().Set("X-Consul-Index", strconv.FormatUint(current, 10))
-		return r.WriteJSON(w, list)
+		size := apijson.EstimateListSize(list, appendEvent)
+		return r.WriteEncoded(w, http.StatusOK, apijson.AppendList(make([]byte, 0, size+size/16), list, appendEvent))
 	}
+}
+
+// appendEvent appends an event as encoding/json would.
+func appendEvent(b []byte, e wire.UserEvent) []byte {
+	b = apijson.AppendField(b, `{"ID":`, e.ID)
+	b = apijson.AppendField(b, `,"Name":`, e.Name)
+	if e.Payload == nil {
+		b = append(b, `,"Payload":null`...)
+	} else {
+		b = append(base64.StdEncoding.AppendEncode(append(b, `,"Payload":"`...), e.Payload), '"')
+	}
+	b = apijson.AppendField(b, `,"NodeFilter":`, e.NodeFilter)
+	b = apijson.AppendField(b, `,"ServiceFilter":`, e.ServiceFilter)
+	b = apijson.AppendField(b, `,"TagFilter":`, e.TagFilter)
+	b = apijson.AppendInt(b, `,"Version":`, e.Version)
+	return append(apijson.AppendUint(b, `,"LTime":`, e.LTime), '}')
 }
 
 // filterEvents returns the events with a name, or all if the name is "". It leaves out those
 // that the caller may not read; someHidden is then true.
 func filterEvents(events []wire.UserEvent, name string, c *acl.Caller) (list []wire.UserEvent, someHidden bool) {
-	list = []wire.UserEvent{}
+	list = make([]wire.UserEvent, 0, len(events))
 	for _, e := range events {
 		switch {
 		case name != "" && e.Name != name:

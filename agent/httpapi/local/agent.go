@@ -24,7 +24,7 @@ func (a *API) Self(w http.ResponseWriter, r *handler.Request) error {
 	self := a.Agent.Self()
 	return r.WriteJSON(w, struct {
 		Config      SelfConfig
-		DebugConfig map[string]any
+		DebugConfig json.RawMessage
 		Coord       *coordinate.Coordinate
 		Member      api.AgentMember
 		Stats       map[string]map[string]string
@@ -121,7 +121,8 @@ func (a *API) Metrics(w http.ResponseWriter, r *handler.Request) error {
 		r.WriteDocument(w, "text/plain; version=0.0.4; charset=utf-8", text)
 		return nil
 	}
-	return r.WriteJSON(w, a.Summaries.Summary())
+	const usualSize = 16 << 10
+	return r.WriteEncoded(w, http.StatusOK, appendSummary(make([]byte, 0, usualSize), a.Summaries.Summary()))
 }
 
 // MetricsStream serves GET /v1/agent/metrics/stream.
@@ -130,9 +131,10 @@ func (a *API) MetricsStream(w http.ResponseWriter, r *handler.Request) error {
 	w.WriteHeader(http.StatusOK)
 	for http.NewResponseController(w).Flush() == nil { // first the header, because the metrics may take a while
 		summary, ok := a.Summaries.NextSummary(r.Context())
-		if !ok || json.NewEncoder(w).Encode(summary) != nil {
+		if !ok {
 			break
 		}
+		w.Write(append(appendSummary(nil, summary), '\n')) // Flush reports an error
 	}
 	return nil
 }

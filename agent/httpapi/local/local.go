@@ -6,6 +6,7 @@ package local
 
 import (
 	"context"
+	"encoding/json"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
@@ -52,7 +53,7 @@ type Agent interface {
 // Self is the part of the answer of /v1/agent/self that no other method of Agent returns.
 type Self struct {
 	Config      SelfConfig
-	DebugConfig map[string]any // without secrets
+	DebugConfig json.RawMessage // without secrets
 	Coord       *coordinate.Coordinate
 	Meta        map[string]string
 }

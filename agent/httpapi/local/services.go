@@ -81,7 +81,8 @@ func (a *API) Services(w http.ResponseWriter, r *handler.Request) error {
 		}
 	}
 	handler.MarkFiltered(w, someHidden, c, acl.Service)
-	return r.WriteJSON(w, out)
+	encode := func(b []byte) []byte { return apijson.AppendMap(b, out, `{}`, appendService) }
+	return r.WriteReserved(w, a.Encoders.Encode(len(out), encode))
 }
 
 // Service answers as soon as the service's hash differs from the one in the request,
