@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -119,7 +120,7 @@ func (r *resolver) exchange(ctx context.Context, timeout time.Duration, m *dns.M
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	// Use a new message ID. The client knows the ID of its own question, and could forge an answer with it.
-	question := m.Copy()
+	question := new(*m)
 	question.Id = dns.Id()
 	r.silentSince.CompareAndSwap(0, begun.UnixNano())
 	answer, err := r.send(ctx, timeout, question, network, r.addr)
@@ -165,13 +166,14 @@ func isAnswerTo(answer *dns.Msg, asked dns.Question) bool {
 		cmp.Or(got.Qtype, asked.Qtype) == asked.Qtype && cmp.Or(got.Qclass, asked.Qclass) == asked.Qclass
 }
 
-// exchangeWith sends m to a recursor through a new socket, and returns the answer with the same message ID.
+// exchangeWith sends m to a recursor through a new socket, and returns the answer with the same message ID. The socket is half of the
+// cost of a forwarded question, but its random port is half of the defence against forged answers (RFC 5452).
 func exchangeWith(ctx context.Context, timeout time.Duration, m *dns.Msg, network string, to netip.AddrPort) (*dns.Msg, error) {
-	c := &dns.Client{Net: network, Timeout: timeout}
-	conn, err := c.DialContext(ctx, to.String())
+	socket, err := dialRecursor(ctx, network, to)
 	if err != nil {
 		return nil, err
 	}
+	c, conn := dns.Client{Timeout: timeout}, &dns.Conn{Conn: socket}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() }) // the dns library watches the deadline only
 	defer stop()
@@ -185,4 +187,11 @@ func exchangeWith(ctx context.Context, timeout time.Duration, m *dns.Msg, networ
 		return answer, nil
 	}
 	return answer, err
+}
+
+func dialRecursor(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+	if network == "udp" { // does not wait, so it needs neither a Dialer nor ctx
+		return net.DialUDP(network, nil, net.UDPAddrFromAddrPort(to))
+	}
+	return new(net.Dialer).DialContext(ctx, network, to.String())
 }
