@@ -62,8 +62,7 @@ func (a *API) EventList(w http.ResponseWriter, r *handler.Request) error {
 		// With ?name, the header about filtered results would tell the caller that a hidden event of that name exists.
 		handler.MarkFiltered(w, someHidden && !r.Params.Has("name"), c, acl.Event)
 		w.Header().Set("X-Consul-Index", strconv.FormatUint(current, 10))
-		size := apijson.EstimateListSize(list, appendEvent)
-		return r.WriteEncoded(w, http.StatusOK, apijson.AppendList(make([]byte, 0, size+size/16), list, appendEvent))
+		return r.EncodeAndWrite(w, apijson.List(list, appendEvent))
 	}
 }
 

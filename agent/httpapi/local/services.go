@@ -82,7 +82,7 @@ func (a *API) Services(w http.ResponseWriter, r *handler.Request) error {
 	}
 	handler.MarkFiltered(w, someHidden, c, acl.Service)
 	encode := func(b []byte) []byte { return apijson.AppendMap(b, out, `{}`, appendService) }
-	return r.WriteReserved(w, a.Encoders.Encode(len(out), encode))
+	return r.EncodeAndWrite(w, apijson.Object(len(out), encode))
 }
 
 // Service answers as soon as the service's hash differs from the one in the request,
