@@ -260,20 +260,20 @@ type DatacentersRequest struct {
 // have all ServiceTags are returned.
 type ServiceSpecificRequest struct {
 	Datacenter         string
-	PeerName           string
-	SamenessGroup      string
-	NodeMetaFilters    map[string]string
-	ServiceName        string
-	ServiceKind        string
-	ServiceTag         string // sent by old peers that do not know ServiceTags
-	ServiceTags        []string
-	ServiceAddress     string
-	TagFilter          bool // apply ServiceTag or ServiceTags
-	HealthFilterType   int  // HealthFilterNone, HealthFilterNotCritical or HealthFilterPassing
+	PeerName           string            `codec:",omitempty"`
+	SamenessGroup      string            `codec:",omitempty"`
+	NodeMetaFilters    map[string]string `codec:",omitempty"`
+	ServiceName        string            `codec:",omitempty"`
+	ServiceKind        string            `codec:",omitempty"`
+	ServiceTag         string            `codec:",omitempty"` // sent by old peers that do not know ServiceTags
+	ServiceTags        []string          `codec:",omitempty"`
+	ServiceAddress     string            `codec:",omitempty"`
+	TagFilter          bool              `codec:",omitempty"` // apply ServiceTag or ServiceTags
+	HealthFilterType   int               `codec:",omitempty"` // HealthFilterNone, HealthFilterNotCritical or HealthFilterPassing
 	Source             QuerySource
-	Connect            bool
-	Ingress            bool
-	MergeCentralConfig bool
+	Connect            bool `codec:",omitempty"`
+	Ingress            bool `codec:",omitempty"`
+	MergeCentralConfig bool `codec:",omitempty"`
 	// IndexOnly asks Health.ServiceNodes to leave out the instances. A server that does so replies with an Epoch.
 	IndexOnly bool `json:",omitempty" codec:",omitempty"`
 	QueryOptions

@@ -13,21 +13,23 @@ import (
 	"time"
 )
 
-// QueryOptions is embedded by every read request. Token is a secret and is
-// never logged.
+// QueryOptions is embedded by every read request. Token is a secret and is never logged.
+//
+// Empty options are not sent, because decoding a field costs the same whatever its value. Replies send theirs: Consul may decode
+// several replies into one variable.
 type QueryOptions struct {
-	Token                    string
-	MinQueryIndex            uint64
-	MaxQueryTime             time.Duration
-	AllowStale               bool
-	RequireConsistent        bool
-	UseCache                 bool
-	MaxStaleDuration         time.Duration
-	MaxAge                   time.Duration
-	MustRevalidate           bool
-	StaleIfError             time.Duration
-	Filter                   string
-	AllowNotModifiedResponse bool
+	Token                    string        `codec:",omitempty"`
+	MinQueryIndex            uint64        `codec:",omitempty"`
+	MaxQueryTime             time.Duration `codec:",omitempty"`
+	AllowStale               bool          `codec:",omitempty"`
+	RequireConsistent        bool          `codec:",omitempty"`
+	UseCache                 bool          `codec:",omitempty"`
+	MaxStaleDuration         time.Duration `codec:",omitempty"`
+	MaxAge                   time.Duration `codec:",omitempty"`
+	MustRevalidate           bool          `codec:",omitempty"`
+	StaleIfError             time.Duration `codec:",omitempty"`
+	Filter                   string        `codec:",omitempty"`
+	AllowNotModifiedResponse bool          `codec:",omitempty"`
 	// From is the address of the program that sent the request to an agent (see WriteRequest.From).
 	From string `json:"-" codec:"From,omitempty"`
 	// KnownRights is the hash of ACL rights (QueryMeta.Rights) from the answer that the caller already has, or 0. For a blocking
@@ -86,11 +88,11 @@ func RightsDiffer(a, b uint64) bool { return a != 0 && b != 0 && a != b }
 // QuerySource says where a request comes from. Answers are sorted by distance from there.
 type QuerySource struct {
 	Datacenter    string
-	Segment       string
-	Node          string
-	NodePartition string
-	DisableNode   bool
-	Ip            string
+	Segment       string `codec:",omitempty"`
+	Node          string `codec:",omitempty"`
+	NodePartition string `codec:",omitempty"`
+	DisableNode   bool   `codec:",omitempty"`
+	Ip            string `codec:",omitempty"`
 }
 
 // NearNode returns the node from which distances are measured, or "" if the answer is not sorted.
