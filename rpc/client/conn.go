@@ -39,7 +39,7 @@ type watchedConn struct {
 func (c *watchedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if err != nil {
-		c.readErr.CompareAndSwap(nil, &err)
+		c.readErr.CompareAndSwap(nil, new(err))
 	}
 	switch monitor := c.monitor.Load(); {
 	case monitor == nil:

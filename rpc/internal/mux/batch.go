@@ -3,6 +3,7 @@ package mux
 import (
 	"encoding/binary"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -21,8 +22,8 @@ type batchConn struct {
 	closed atomic.Bool
 
 	// Only Write uses these fields.
-	header     []byte // the header of a data frame that waits for its body
-	lastStream uint32 // the stream of the last data frame
+	header      []byte             // the header of a data frame that waits for its body
+	lastStreams [fewStreams]uint32 // the last streams that have sent data, the newest first
 
 	mu      sync.Mutex    // guards the fields below
 	queued  []byte        // the next batch
@@ -41,7 +42,7 @@ func (c *batchConn) Write(p []byte) (int, error) {
 		c.header = append(c.header, p...)
 		return len(p), nil
 	}
-	othersMayFollow := isBody && c.switchesStream()
+	othersMayFollow := isBody && c.hasManyStreams()
 	written, batchSize, needsWriter := c.enqueue(c.header, p)
 	c.header = c.header[:0]
 	mustWait := !othersMayFollow || batchSize >= fullBatch
@@ -63,12 +64,19 @@ func announcesBody(header []byte) bool {
 	return len(header) == frameHeader && header[frameTypeAt] == frameData && binary.BigEndian.Uint32(header[frameLengthAt:]) > 0
 }
 
-// switchesStream records the stream of c.header, and reports whether the last data frame had another one. Calls that come one after the
-// other use the same stream. They gain nothing from a batch, so they are spared its goroutine.
-func (c *batchConn) switchesStream() bool {
-	last := c.lastStream
-	c.lastStream = binary.BigEndian.Uint32(c.header[frameStreamAt:])
-	return c.lastStream != last
+// fewStreams is the number of concurrent calls whose frames are rarely ready at the same moment.
+const fewStreams = 8
+
+// hasManyStreams records the stream of c.header, and reports whether it is none of the last fewStreams. Calls that come one after the other
+// use the same stream. They gain nothing from a batch, and neither do a few concurrent callers, so they are spared its goroutine.
+func (c *batchConn) hasManyStreams() bool {
+	stream := binary.BigEndian.Uint32(c.header[frameStreamAt:])
+	if slices.Contains(c.lastStreams[:], stream) {
+		return false
+	}
+	copy(c.lastStreams[1:], c.lastStreams[:])
+	c.lastStreams[0] = stream
+	return true
 }
 
 // enqueue adds a frame to the next batch. If needsWriter is true, the caller must run writeBatches.

@@ -41,7 +41,7 @@ func TestBatchesKeepAllBytesInOrder(t *testing.T) {
 			for range 1000 {
 				body := make([]byte, random.IntN(2<<random.IntN(17)))
 				source.Read(body)
-				writeFrame(both, random.Uint32N(5), body)
+				writeFrame(both, random.Uint32N(2*fewStreams), body)
 				clear(body) // yamux uses its buffer again
 			}
 			writeFrame(both, 0, nil)
@@ -78,13 +78,16 @@ func TestBatchesForAPeerThatDoesNotRead(t *testing.T) {
 	})
 }
 
-func TestFramesOfOneCallerAreNotQueued(t *testing.T) {
+func TestFramesOfFewCallersAreNotQueued(t *testing.T) {
 	near, far := net.Pipe()
 	defer near.Close()
 	go io.Copy(io.Discard, far)
 	conn := &batchConn{Conn: near}
-	for i := range 100 {
-		if err := writeFrame(conn, 1, []byte("a call")); err != nil || i > 0 && conn.whenWritten() != nil {
+	for i := range uint32(100) {
+		err := writeFrame(conn, 1+i%fewStreams, []byte("a call"))
+		if written := conn.whenWritten(); i < fewStreams && written != nil { // the first frame of a stream may be queued
+			<-written
+		} else if err != nil || written != nil {
 			t.Fatalf("frame %d is not written: %v", i, err)
 		}
 	}
