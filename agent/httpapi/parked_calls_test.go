@@ -28,6 +28,7 @@ type crowded struct {
 	answers  *bufio.Reader
 	servers  *panickingServers
 	listener testListener
+	addr     string
 	index    uint64 // of the key "watched"
 }
 
@@ -49,32 +50,31 @@ func newCrowded(t *testing.T) *crowded {
 	const budget = 4 << 20
 	c := &crowded{T: t, servers: &panickingServers{fake: newFake(t, 1)}}
 	c.index = c.servers.apply(setKey("watched", []byte("old")), setKey("quiet", nil))
-	var addr string
-	c.listener, addr, _, _ = retirable(t, Config{Backend: c.servers, Memory: rpc.NewBudget(budget, budget), DrainTimeout: time.Minute}, false)
-	dial := func() {
-		var err error
-		c.Conn, err = net.Dial("tcp", addr)
-		must(t, err)
-		conn := c.Conn
-		t.Cleanup(func() { conn.Close() })
-		conn.SetDeadline(time.Now().Add(patience))
-		c.answers = bufio.NewReader(conn)
-	}
+	c.listener, c.addr, _, _ = retirable(t, Config{Backend: c.servers, Memory: rpc.NewBudget(budget, budget), DrainTimeout: time.Minute}, false)
 	for range listener.FewRequests {
-		dial()
-		c.ask("GET", fmt.Sprintf("quiet?index=%d&token=other", c.index))
+		c.dial()
+		c.ask(fmt.Sprintf("quiet?index=%d&token=other", c.index))
 	}
 	c.await(0, 0)
-	dial()
+	c.dial()
 	return c
 }
 
-func (c *crowded) ask(method, key string) {
-	fmt.Fprintf(c, "%s /v1/kv/%s HTTP/1.1\r\nHost: here\r\n\r\n", method, key)
+// dial gives the caller a new connection.
+func (c *crowded) dial() {
+	conn, err := net.Dial("tcp", c.addr)
+	must(c, err)
+	c.Cleanup(func() { conn.Close() })
+	conn.SetDeadline(time.Now().Add(patience))
+	c.Conn, c.answers = conn, bufio.NewReader(conn)
+}
+
+func (c *crowded) ask(key string) {
+	fmt.Fprintf(c, "GET /v1/kv/%s HTTP/1.1\r\nHost: here\r\n\r\n", key)
 }
 
 func (c *crowded) watch(wait string) {
-	c.ask("GET", fmt.Sprintf("watched?index=%d&wait=%s", c.index, wait))
+	c.ask(fmt.Sprintf("watched?index=%d&wait=%s", c.index, wait))
 }
 
 // await waits until the caller has this many calls at the servers, and this many requests in a handler.
@@ -111,17 +111,16 @@ func TestParkedCalls(t *testing.T) {
 		calls int // to the servers, with the first one; -1 if the other queries make calls too
 		run   func(*crowded)
 	}{
-		{"changes", 3, func(c *crowded) {
+		{"after a short wait, queries stay in their handlers", 3, func(c *crowded) {
 			for i := range 2 {
 				c.set(fmt.Sprint(i))
 				c.wantCurrent()
 				c.watch("1m")
-				c.await(1, 0)
+				c.await(1, 1)
 			}
 		}},
 		{"the wait time ends", 2, func(c *crowded) {
-			c.set("new")
-			c.wantCurrent()
+			c.dial()
 			c.watch("10ms")
 			c.wantCurrent()
 		}},
@@ -131,8 +130,7 @@ func TestParkedCalls(t *testing.T) {
 		}},
 		{"the servers fail", 2, func(c *crowded) {
 			c.servers.locked(func() { c.servers.servers.err = errors.New("broken") })
-			c.set("new")
-			c.wantCurrent()
+			c.dial()
 			c.watch("1m")
 			c.want(http.StatusInternalServerError, "broken")
 		}},
@@ -140,6 +138,8 @@ func TestParkedCalls(t *testing.T) {
 			for i := range 100 { // together, they are larger than the budget
 				c.set(fmt.Sprint(large, i))
 				c.wantCurrent()
+				c.Close()
+				c.dial()
 				c.watch("1m")
 				c.await(1, 0)
 			}
@@ -149,7 +149,7 @@ func TestParkedCalls(t *testing.T) {
 			c.await(0, 0)
 		}},
 		{"the client sends its next request", 3, func(c *crowded) {
-			c.ask("GET", "missing")
+			c.ask("missing")
 			c.await(1, 1)
 			c.set("new")
 			c.wantCurrent()

@@ -33,11 +33,10 @@ type parkedCall struct {
 	panicked string
 }
 
-// park parks a blocking query, and makes its call in the background. It returns false if the handler must make the call itself. Parking costs
-// processor time, so it is left to listeners with many requests.
+// park parks a blocking query, and makes its call in the background. It returns false if the handler must make the call itself.
 func (s *Servers) park(w http.ResponseWriter, r *Request, read reads.Read) bool {
 	o := read.Req.Options()
-	if o.MinQueryIndex == 0 || o.UseCache || !listener.IsCrowded(r.Request) {
+	if o.MinQueryIndex == 0 || o.UseCache || !listener.WorthParking(r.Request) {
 		return false
 	}
 	parked, ok := r.CanPark()

@@ -9,6 +9,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/limit"
@@ -40,6 +41,7 @@ type Conn struct {
 	replay     []byte         // the text of the parked request, which Read returns before new bytes
 	onReplayed func()         // called when the server has read all of replay, or closes the connection; may be nil
 	resumed    Resumed        // state of the request in replay
+	lastParked time.Time      // when a request was last parked
 
 	audit    atomic.Pointer[audit.Entry] // the open audit entry of the parked request; may be nil
 	identify sync.Once                   // sets userName

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"lictor/agent/telemetry/audit"
+	"lictor/internal/memory"
 )
 
 // While a request waits in a handler, net/http keeps two goroutines, buffers and the parsed header for it: some 35 KiB. Thousands of
@@ -122,13 +123,19 @@ func TakeResumed(r *http.Request) Resumed {
 	return c.resumed
 }
 
-// FewRequests is how many requests a listener can have in their handlers before IsCrowded is true.
-const FewRequests = 32
+const (
+	// FewRequests is how many requests of a listener can be in their handlers before their memory matters.
+	FewRequests = 32
+	// parkingInterval is how often it pays to park a request of one connection.
+	parkingInterval = time.Minute
+)
 
-// IsCrowded reports whether the listener of a request has so many requests in their handlers that their memory matters.
-func IsCrowded(r *http.Request) bool {
-	l, ok := r.Context().Value(listenerKey{}).(*Listener)
-	return ok && l.Running() > FewRequests
+// WorthParking reports whether the memory that parking saves is worth the processor time of a second pass. That is not so if the listener
+// has few requests, or if the client's waits are short, unless the agent is running out of memory.
+func WorthParking(r *http.Request) bool {
+	l, hasListener := r.Context().Value(listenerKey{}).(*Listener)
+	c, isPlain := PlainConn(r)
+	return hasListener && isPlain && l.Running() > FewRequests && (time.Since(c.lastParked) > parkingInterval || memory.IsShort())
 }
 
 // Parkable is a request that can be parked. To park it, the handler calls Hijack and then Wait, and returns without an answer.
@@ -166,7 +173,7 @@ func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time, rights uint6
 		return false
 	}
 	more, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // the client may have sent the next request
-	c.replay = append(p.text, more...)
+	c.replay, c.lastParked = append(p.text, more...), p.since
 	c.resumed = Resumed{Since: p.since, Deadline: deadline, Rights: rights, DoNotPark: len(more) > 0}
 	parking.setDeadline(c, deadline)
 	return true
