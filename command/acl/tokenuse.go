@@ -3,6 +3,8 @@ package acl
 import (
 	"flag"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -27,6 +29,20 @@ type (
 		wire.ACLTokenUse
 	}
 )
+
+// token is like asObject, whose detour through JSON would double the cost of a list with thousands of tokens.
+func (e *tokenEntryWithUse) token() *api.ACLToken {
+	return &api.ACLToken{
+		AccessorID: e.AccessorID, SecretID: e.SecretID, Name: e.Name, Description: e.Description, Local: e.Local,
+		Policies: e.Policies, Roles: e.Roles, ServiceIdentities: e.ServiceIdentities, NodeIdentities: e.NodeIdentities,
+		TemplatedPolicies: e.TemplatedPolicies, AuthMethod: e.AuthMethod, AuthMethodNamespace: e.AuthMethodNamespace,
+		CreateTime: e.CreateTime, ExpirationTime: e.ExpirationTime, Hash: e.Hash, CreateIndex: e.CreateIndex, ModifyIndex: e.ModifyIndex,
+		Namespace: e.Namespace, Partition: e.Partition,
+	}
+}
+
+// tokensPerWrite is how many tokens of a list are printed with one system call.
+const tokensPerWrite = 100
 
 // tokenPath is followed by the ID of a token, or by "self".
 const tokenPath = "/v1/acl/token/"
@@ -77,10 +93,14 @@ func aclTokenListCommand() *cli.Command {
 			if out.format == "json" {
 				return in.PrintJSON(tokens, aclIndent)
 			}
-			for _, e := range tokens {
-				d := &description{meta: out.meta}
-				describeTokenWithUse(d, asObject[api.ACLToken](e.ACLTokenListEntry), e.ACLTokenUse)
-				in.UI.Output(d.String())
+			for batch := range slices.Chunk(tokens, tokensPerWrite) {
+				texts := make([]string, len(batch))
+				for i, e := range batch {
+					d := &description{meta: out.meta}
+					describeTokenWithUse(d, e.token(), e.ACLTokenUse)
+					texts[i] = d.String()
+				}
+				in.UI.Output(strings.Join(texts, "\n"))
 			}
 			return 0
 		}

@@ -52,6 +52,9 @@ func EscapeCode(s string) string {
 // are printable. So are the zero-width joiner and non-joiner, which words and emoji need.
 func unprintable(r rune) bool {
 	const nonJoiner, joiner = '\u200c', '\u200d'
+	if r < utf8.RuneSelf { // the search in the tables below is slow
+		return unicode.IsControl(r)
+	}
 	return unicode.In(r, unicode.Cc, unicode.Cf, unicode.Zl, unicode.Zp) && r != nonJoiner && r != joiner
 }
 
