@@ -16,6 +16,7 @@ type Meter struct {
 	slack uint64 // how far gaps between objects may exceed limit, and how much garbage may come on top
 	free  uint64 // for the error message
 
+	atStart     uint64 // all that the process had allocated when the job began
 	allocated   uint64 // all that the process had allocated at the last check
 	largestStep uint64 // the most that it has allocated between two checks
 	collectAt   uint64 // the value of allocated before which a further collection is not worth its time
@@ -42,7 +43,7 @@ func NewMeter() *Meter {
 // MeterFor is like NewMeter, for a process that may take this many more bytes from the operating system.
 func MeterFor(free uint64) *Meter {
 	now := readUsage()
-	return &Meter{limit: now.resident + free/5*keptFifths, slack: free / slackDivisor, free: free, allocated: now.allocated}
+	return &Meter{limit: now.resident + free/5*keptFifths, slack: free / slackDivisor, free: free, atStart: now.allocated, allocated: now.allocated}
 }
 
 // Check collects garbage if the process is near its limit. It returns an error if the job does not fit even then.
@@ -83,6 +84,9 @@ func (m *Meter) fits(now usage) bool {
 
 // Err returns the error that Check has returned, if any.
 func (m *Meter) Err() error { return m.err }
+
+// Allocated returns how many bytes the process has allocated since the job began. The job cannot have kept more.
+func (m *Meter) Allocated() uint64 { return readUsage().allocated - m.atStart }
 
 // Live collects garbage, and returns the size of all objects that remain. Err then says whether they fit.
 func (m *Meter) Live() uint64 { return m.collect().live }
