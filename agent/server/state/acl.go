@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -22,9 +24,9 @@ const ACLBootstrapScope = "acl-token-bootstrap"
 
 // findByName returns the policy or role with a name, or nil, and the index for a blocking query. The lookup ignores case, unless
 // several stored names differ only in case. Then the name must match exactly.
-func (t table[T]) findByName(tx *revision, ws WatchSet, name string) (uint64, *T) {
-	// A key of byFolded has two parts: the folded name and the exact name. The lookup gives only the first.
-	matches := collect(t.watchList(tx, ws, byFolded, fold(name)))
+func (t table[T]) findByName(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
+	// A key of byFolded has two parts: the folded name and the exact name. The prefix lookup matches the whole first part.
+	matches := collect(t.watchList(tx, ws, byFolded+"_prefix", fold(name)))
 	if len(matches) == 1 {
 		return indexesOf(matches[0]).ModifyIndex, matches[0]
 	}
@@ -33,22 +35,22 @@ func (t table[T]) findByName(tx *revision, ws WatchSet, name string) (uint64, *T
 
 // secretKey is the key of a token in the index bySecret. It is a hash, so that the duration of a lookup reveals nothing
 // about the stored secrets.
-func secretKey(secret string) string {
-	sum := sha256.Sum256([]byte(secret))
-	return string(sum[:])
+func secretKey(parts ...string) []byte {
+	sum := sha256.Sum256([]byte(parts[0]))
+	return sum[:]
 }
 
-// expiryKey sorts tokens by their expiration. It returns "" for a token that does not expire.
-func expiryKey(t *wire.ACLToken) string {
+// expiryKey sorts tokens by their expiration. It returns nil for a token that does not expire.
+func expiryKey(t *wire.ACLToken) []byte {
 	if t.ExpirationTime == nil || t.ExpirationTime.IsZero() {
-		return ""
+		return nil
 	}
 	// Flipping the sign bit makes the bytes of a signed number sort like the number.
-	return string(binary.BigEndian.AppendUint64(nil, uint64(t.ExpirationTime.Unix())^1<<63))
+	return binary.BigEndian.AppendUint64(nil, uint64(t.ExpirationTime.Unix())^1<<63)
 }
 
 // findUnexpiredToken is like find, for a token. It returns nil if the token has expired.
-func findUnexpiredToken(tx *revision, ws WatchSet, index, arg string) (uint64, *wire.ACLToken) {
+func findUnexpiredToken(tx *memdb.Txn, ws WatchSet, index, arg string) (uint64, *wire.ACLToken) {
 	idx, t := tableTokens.find(tx, ws, index, arg)
 	if t != nil && t.Expired(time.Now()) {
 		return lastIndex(tx, nil, string(tableTokens)), nil
@@ -118,7 +120,7 @@ func (s *Store) ACLTokens(ws WatchSet, r *wire.ACLListRequest) (uint64, []*wire.
 }
 
 // candidateTokens returns the tokens that meet one of the conditions of a request, ordered by accessor ID.
-func candidateTokens(tx *revision, r *wire.ACLListRequest) iter.Seq[*wire.ACLToken] {
+func candidateTokens(tx *memdb.Txn, r *wire.ACLListRequest) iter.Seq[*wire.ACLToken] {
 	switch {
 	case r.Policy != "":
 		return tableTokens.list(tx, byLink, linkToPolicy, fold(r.Policy))
@@ -193,14 +195,14 @@ func (s *Store) ACLTokenWithNames(t *wire.ACLToken) *wire.ACLToken {
 // ACLRoleWithNames is like ACLTokenWithNames, for a role.
 func (s *Store) ACLRoleWithNames(r *wire.ACLRole) *wire.ACLRole { return roleWithNames(s.read(nil), r) }
 
-func tokenWithNames(tx *revision, t *wire.ACLToken) *wire.ACLToken {
+func tokenWithNames(tx *memdb.Txn, t *wire.ACLToken) *wire.ACLToken {
 	n := *t
 	n.Policies = tablePolicies.withNames(tx, t.Policies, policyName)
 	n.Roles = tableRoles.withNames(tx, t.Roles, func(r *wire.ACLRole) string { return r.Name })
 	return &n
 }
 
-func roleWithNames(tx *revision, r *wire.ACLRole) *wire.ACLRole {
+func roleWithNames(tx *memdb.Txn, r *wire.ACLRole) *wire.ACLRole {
 	n := *r
 	n.Policies = tablePolicies.withNames(tx, r.Policies, policyName)
 	return &n
@@ -209,7 +211,7 @@ func roleWithNames(tx *revision, r *wire.ACLRole) *wire.ACLRole {
 func policyName(p *wire.ACLPolicy) string { return p.Name }
 
 // withNames returns the links whose objects exist in the table, with the names of those objects.
-func (t table[T]) withNames(tx *revision, links []wire.ACLLink, nameOf func(*T) string) (named []wire.ACLLink) {
+func (t table[T]) withNames(tx *memdb.Txn, links []wire.ACLLink, nameOf func(*T) string) (named []wire.ACLLink) {
 	for _, l := range links {
 		if obj := t.get(tx, byID, fold(l.ID)); obj != nil {
 			named = append(named, wire.ACLLink{ID: l.ID, Name: nameOf(obj)})

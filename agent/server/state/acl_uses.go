@@ -22,11 +22,11 @@ type ACLTokenUse struct {
 // ACLTokenUses records that tokens were in use at the time usedAt. It skips tokens that do not exist. The first call starts the
 // tracking, even if it names no token.
 func (w *Write) ACLTokenUses(usedAt time.Time, accessors []string) {
-	if tableUses.get(w.tx, byID, usesSince) == nil {
+	if tableUses.get(w.Txn, byID, usesSince) == nil {
 		tableUses.insert(w, &ACLTokenUse{Time: usedAt})
 	}
 	for _, id := range accessors {
-		if t := tableTokens.get(w.tx, byID, fold(id)); t != nil {
+		if t := tableTokens.get(w.Txn, byID, fold(id)); t != nil {
 			tableUses.insert(w, &ACLTokenUse{AccessorID: t.AccessorID, Time: usedAt})
 		}
 	}
@@ -37,7 +37,7 @@ func (w *Write) ACLTokenUsesEnd() { w.removeUse("") }
 
 // removeUse deletes the last use of a token. If accessor is "", it deletes the time at which the tracking began.
 func (w *Write) removeUse(accessor string) {
-	if use := tableUses.get(w.tx, byID, usesKey(accessor)); use != nil {
+	if use := tableUses.get(w.Txn, byID, usesKey(accessor)); use != nil {
 		tableUses.remove(w, use)
 	}
 }

@@ -76,7 +76,7 @@ func BuiltinACL(id string) bool { return strings.HasPrefix(id, wire.ACLReservedP
 // ACLBootstrap writes the first management token. A second call succeeds only if ResetIndex equals ACLBootstrapIndex.
 func (s *Store) ACLBootstrap(idx uint64, req *ACLBootstrapRequest) error {
 	return s.Write(func(w *Write) error {
-		bootstrappedAt := lastIndex(w.tx, nil, ACLBootstrapScope)
+		bootstrappedAt := lastIndex(w.Txn, nil, ACLBootstrapScope)
 		if bootstrappedAt != 0 && bootstrappedAt != req.ResetIndex {
 			return ErrBootstrapped
 		}
@@ -95,7 +95,7 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, opts ACLTokenOptions) 
 	if t == nil || t.AccessorID == "" || t.SecretID == "" {
 		return errors.New("a token needs an AccessorID and a SecretID")
 	}
-	old := tableTokens.get(w.tx, byID, fold(t.AccessorID))
+	old := tableTokens.get(w.Txn, byID, fold(t.AccessorID))
 	if old == nil {
 		// A legacy token of Consul may be stored under a provisional accessor ID, and get its real one with this write (see provisionalPrefix).
 		old = w.provisionalToken(t.SecretID)
@@ -105,11 +105,11 @@ func (w *Write) putACLToken(idx uint64, t *wire.ACLToken, opts ACLTokenOptions) 
 		return nil
 	case old != nil && old.SecretID != t.SecretID:
 		return errors.New("Changing a token's SecretID is not permitted")
-	case old == nil && tableTokens.get(w.tx, bySecret, t.SecretID) != nil:
+	case old == nil && tableTokens.get(w.Txn, bySecret, t.SecretID) != nil:
 		return ErrSecretInUse
 	case opts.FromReplication && t.Local:
 		return errors.New("a token that is for one datacenter cannot be copied to another")
-	case t.AuthMethod != "" && !opts.FromReplication && tableMethods.get(w.tx, byID, t.AuthMethod) == nil:
+	case t.AuthMethod != "" && !opts.FromReplication && tableMethods.get(w.Txn, byID, t.AuthMethod) == nil:
 		return fmt.Errorf("%w: auth method %.128q not found", wire.ErrACLNotFound, t.AuthMethod)
 	}
 	stored := *t
@@ -161,7 +161,7 @@ func notNil[T any](list []*T) []*T {
 // objects in that error.
 func (t table[T]) checkLinks(w *Write, kind string, links []wire.ACLLink) (existing int, err error) {
 	for _, l := range links {
-		if t.get(w.tx, byID, fold(l.ID)) != nil {
+		if t.get(w.Txn, byID, fold(l.ID)) != nil {
 			existing++
 		} else if err == nil {
 			err = fmt.Errorf("No such ACL %s with ID %.64q", kind, l.ID)
@@ -190,10 +190,10 @@ func (s *Store) ACLTokenDelete(idx uint64, req *ACLTokenDeleteRequest) error {
 //
 // If a new token reused only the accessor ID or only the secret, the query would find that token on only some of the servers.
 func (w *Write) deleteACLToken(idx uint64, accessor string) {
-	for _, q := range collect(tableQueries.list(w.tx, byToken, fold(accessor))) {
-		tableQueries.insert(w, withSecret(w.tx, q))
+	for _, q := range collect(tableQueries.list(w.Txn, byToken, fold(accessor))) {
+		tableQueries.insert(w, withSecret(w.Txn, q))
 	}
-	tableTokens.delete(w, idx, tableTokens.get(w.tx, byID, fold(accessor)))
+	tableTokens.delete(w, idx, tableTokens.get(w.Txn, byID, fold(accessor)))
 	w.removeUse(accessor)
 }
 
@@ -203,8 +203,8 @@ func (s *Store) ACLPolicySet(idx uint64, req *ACLPolicySetRequest) error {
 		if p == nil || p.ID == "" || p.Name == "" {
 			return errors.New("a policy needs an ID and a Name")
 		}
-		old := tablePolicies.get(w.tx, byID, fold(p.ID))
-		if sameName := tablePolicies.get(w.tx, byName, p.Name); sameName != nil && sameName != old {
+		old := tablePolicies.get(w.Txn, byID, fold(p.ID))
+		if sameName := tablePolicies.get(w.Txn, byName, p.Name); sameName != nil && sameName != old {
 			return fmt.Errorf("Invalid Policy: A Policy with Name %.128q already exists", p.Name)
 		}
 		n := *p
@@ -222,7 +222,7 @@ func (s *Store) ACLPolicyDelete(idx uint64, req *ACLPolicyDeleteRequest) error {
 		if BuiltinACL(id) {
 			return fmt.Errorf("Delete operation not permitted on the builtin policy %s", id)
 		}
-		tablePolicies.delete(w, idx, tablePolicies.get(w.tx, byID, fold(id)))
+		tablePolicies.delete(w, idx, tablePolicies.get(w.Txn, byID, fold(id)))
 		return nil
 	})
 }
@@ -233,8 +233,8 @@ func (s *Store) ACLRoleSet(idx uint64, req *ACLRoleSetRequest) error {
 		if r == nil || r.ID == "" || r.Name == "" {
 			return errors.New("a role needs an ID and a Name")
 		}
-		old := tableRoles.get(w.tx, byID, fold(r.ID))
-		if sameName := tableRoles.get(w.tx, byName, r.Name); sameName != nil && sameName != old {
+		old := tableRoles.get(w.Txn, byID, fold(r.ID))
+		if sameName := tableRoles.get(w.Txn, byName, r.Name); sameName != nil && sameName != old {
 			return fmt.Errorf("Invalid Role: A Role with Name %.256q already exists", r.Name)
 		}
 		n := *r
@@ -253,7 +253,7 @@ func (s *Store) ACLRoleSet(idx uint64, req *ACLRoleSetRequest) error {
 // ACLRoleDelete deletes roles. Tokens lose them at once.
 func (s *Store) ACLRoleDelete(idx uint64, req *ACLRoleDeleteRequest) error {
 	return writeEach(s, req.RoleIDs, func(w *Write, id string) error {
-		tableRoles.delete(w, idx, tableRoles.get(w.tx, byID, fold(id)))
+		tableRoles.delete(w, idx, tableRoles.get(w.Txn, byID, fold(id)))
 		return nil
 	})
 }
@@ -265,7 +265,7 @@ func (s *Store) ACLAuthMethodSet(idx uint64, req *ACLAuthMethodSetRequest) error
 			return errors.New("an auth method needs a Name and a Type")
 		}
 		n := *m
-		tableMethods.put(w, idx, tableMethods.get(w.tx, byID, m.Name), &n)
+		tableMethods.put(w, idx, tableMethods.get(w.Txn, byID, m.Name), &n)
 		return nil
 	})
 }
@@ -274,14 +274,14 @@ func (s *Store) ACLAuthMethodSet(idx uint64, req *ACLAuthMethodSetRequest) error
 // tokens from a method of the same name in the primary datacenter are not deleted.
 func (s *Store) ACLAuthMethodDelete(idx uint64, req *ACLAuthMethodDeleteRequest) error {
 	return writeEach(s, req.AuthMethodNames, func(w *Write, name string) error {
-		m := tableMethods.get(w.tx, byID, name)
+		m := tableMethods.get(w.Txn, byID, name)
 		if m == nil {
 			return nil
 		}
-		for r := range tableRules.list(w.tx, byMethod, name) {
+		for r := range tableRules.list(w.Txn, byMethod, name) {
 			tableRules.delete(w, idx, r)
 		}
-		for t := range tableTokens.list(w.tx, byMethod, name) {
+		for t := range tableTokens.list(w.Txn, byMethod, name) {
 			// If this method creates local tokens, a global token that names the method counts as a copy from the primary datacenter.
 			if t.Local || m.TokenLocality == "global" {
 				w.deleteACLToken(idx, t.AccessorID)
@@ -298,11 +298,11 @@ func (s *Store) ACLBindingRuleSet(idx uint64, req *ACLBindingRuleSetRequest) err
 		if r == nil || r.ID == "" {
 			return errors.New("a binding rule needs an ID")
 		}
-		if tableMethods.get(w.tx, byID, r.AuthMethod) == nil {
+		if tableMethods.get(w.Txn, byID, r.AuthMethod) == nil {
 			return fmt.Errorf("cannot find auth method with name %.128q", r.AuthMethod)
 		}
 		n := *r
-		tableRules.put(w, idx, tableRules.get(w.tx, byID, fold(r.ID)), &n)
+		tableRules.put(w, idx, tableRules.get(w.Txn, byID, fold(r.ID)), &n)
 		return nil
 	})
 }
@@ -310,7 +310,7 @@ func (s *Store) ACLBindingRuleSet(idx uint64, req *ACLBindingRuleSetRequest) err
 // ACLBindingRuleDelete deletes binding rules.
 func (s *Store) ACLBindingRuleDelete(idx uint64, req *ACLBindingRuleDeleteRequest) error {
 	return writeEach(s, req.BindingRuleIDs, func(w *Write, id string) error {
-		tableRules.delete(w, idx, tableRules.get(w.tx, byID, fold(id)))
+		tableRules.delete(w, idx, tableRules.get(w.Txn, byID, fold(id)))
 		return nil
 	})
 }
@@ -332,7 +332,7 @@ func provisionalAccessor(secret string, createIndex uint64) string {
 
 // provisionalToken returns the token with a secret if its accessor ID is provisional, and otherwise nil.
 func (w *Write) provisionalToken(secret string) *wire.ACLToken {
-	if t := tableTokens.get(w.tx, bySecret, secret); t != nil && strings.HasPrefix(t.AccessorID, provisionalPrefix) {
+	if t := tableTokens.get(w.Txn, bySecret, secret); t != nil && strings.HasPrefix(t.AccessorID, provisionalPrefix) {
 		return t
 	}
 	return nil
@@ -342,7 +342,7 @@ func (w *Write) provisionalToken(secret string) *wire.ACLToken {
 // provisional one.
 func (w *Write) ACLLegacySet(idx uint64, t wire.ACLToken) error {
 	t.AccessorID = provisionalAccessor(t.SecretID, idx)
-	if old := tableTokens.get(w.tx, bySecret, t.SecretID); old != nil {
+	if old := tableTokens.get(w.Txn, bySecret, t.SecretID); old != nil {
 		t.AccessorID = old.AccessorID
 	}
 	return w.putACLToken(idx, &t, ACLTokenOptions{})
@@ -350,7 +350,7 @@ func (w *Write) ACLLegacySet(idx uint64, t wire.ACLToken) error {
 
 // ACLLegacyDelete deletes the token with a secret, unless it is the anonymous one.
 func (w *Write) ACLLegacyDelete(idx uint64, secret string) {
-	if t := tableTokens.get(w.tx, bySecret, secret); t != nil && t.AccessorID != wire.ACLAnonymousAccessor {
+	if t := tableTokens.get(w.Txn, bySecret, secret); t != nil && t.AccessorID != wire.ACLAnonymousAccessor {
 		w.deleteACLToken(idx, t.AccessorID)
 	}
 }

@@ -21,14 +21,14 @@ func (w *Write) AreaSet(idx uint64, area *wire.Area) error {
 	if stored.ID == "" || stored.PeerDatacenter == "" {
 		return errors.New("a network area needs an ID and a datacenter")
 	}
-	old := tableAreas.get(w.tx, byID, stored.ID)
+	old := tableAreas.get(w.Txn, byID, stored.ID)
 	switch {
 	case area.ModifyIndex != 0 && old == nil:
 		return fmt.Errorf("%w: %.64s", wire.ErrNoArea, area.ID)
 	case old != nil && old.ModifyIndex != area.ModifyIndex:
 		return ErrAreaChanged
 	}
-	for other := range tableAreas.list(w.tx, byID) {
+	for other := range tableAreas.list(w.Txn, byID) {
 		if other.PeerDatacenter == stored.PeerDatacenter && other.ID != stored.ID {
 			return fmt.Errorf("there is a network area with datacenter %s already: %s", stored.PeerDatacenter, other.ID)
 		}
@@ -39,7 +39,7 @@ func (w *Write) AreaSet(idx uint64, area *wire.Area) error {
 
 // AreaDelete deletes a network area.
 func (w *Write) AreaDelete(idx uint64, id string) error {
-	old := tableAreas.get(w.tx, byID, id)
+	old := tableAreas.get(w.Txn, byID, id)
 	if old == nil {
 		return fmt.Errorf("%w: %.64s", wire.ErrNoArea, id)
 	}

@@ -11,7 +11,7 @@ func (s *Store) AutopilotConfig() (uint64, *wire.AutopilotConfig) {
 // AutopilotSetConfig replaces autopilot's configuration, and reports whether it did. With cas, c.ModifyIndex must match
 // the stored configuration, or be 0 if there is none.
 func (w *Write) AutopilotSetConfig(idx uint64, c wire.AutopilotConfig, cas bool) bool {
-	cur := indexesOf(tableAutopilot.get(w.tx, byID, ""))
+	cur := indexesOf(tableAutopilot.get(w.Txn, byID, ""))
 	if cas && cur.ModifyIndex != c.ModifyIndex {
 		return false
 	}

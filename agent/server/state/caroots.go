@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -20,7 +22,7 @@ func (s *Store) CARoots(ws WatchSet) (uint64, []*wire.CARoot) {
 	roots := collect(tableCARoots.list(tx, byID))
 	if len(roots) == 0 {
 		idx = max(idx, lastIndex(tx, ws, scopeConsul))
-		roots = consulRoots(tableConsul.list(tx, byID, string(KindCARoot)))
+		roots = consulRoots(tableConsul.list(tx, byPrefix, string(KindCARoot)))
 	}
 	return idx, roots
 }
@@ -69,7 +71,7 @@ const CARootsCounter = "connect-ca-roots"
 // withConsulsIndex returns obj with the index that it has on the Consul servers to which the cluster may roll back. Consul 1.7 gives a CA
 // configuration that comes with new roots the index after that of the entry. The next change expects that index, so servers
 // that differ in it do not all apply that change.
-func withConsulsIndex(tx *revision, obj *ConsulObject) *ConsulObject {
+func withConsulsIndex(tx *memdb.Txn, obj *ConsulObject) *ConsulObject {
 	cameWithRoots := obj.Kind == KindCAConfig && obj.ModifyIndex == lastIndex(tx, nil, CARootsCounter)
 	if !cameWithRoots || !fromBefore(tx, "1.8") {
 		return obj
@@ -84,7 +86,7 @@ func withConsulsIndex(tx *revision, obj *ConsulObject) *ConsulObject {
 // which the key may belong: the intermediate CA of a secondary datacenter, and then the root.
 func (s *Store) SharedCAKey(root *wire.CARoot) (pair string) {
 	var newest uint64 // earlier configurations of the CA may have left records for the same root
-	for k := range tableConsul.list(s.read(nil), byID, string(KindCAKey)) {
+	for k := range tableConsul.list(s.read(nil), byPrefix, string(KindCAKey)) {
 		o, _ := k.Body.(map[string]any)
 		key := Text(o, "PrivateKey")
 		isForRoot := strings.TrimSpace(Text(o, "RootCert")) == strings.TrimSpace(root.RootCert)
@@ -106,7 +108,7 @@ func wholeLines(text string) string {
 // CARootsCAS replaces all CA certificates if expectedIndex is the highest ModifyIndex among them,
 // and reports whether it did. If there are no certificates yet, expectedIndex must be 0.
 func (w *Write) CARootsCAS(idx, expectedIndex uint64, roots []*wire.CARoot) bool {
-	old := collect(tableCARoots.list(w.tx, byID))
+	old := collect(tableCARoots.list(w.Txn, byID))
 	current := old
 	if len(old) == 0 {
 		current = w.rules.inheritedRoots()
@@ -137,7 +139,7 @@ func (w format2) inheritedRoots() []*wire.CARoot { return consulRoots(w.ConsulOb
 
 // dropConsulCAIfUntrusted removes the CA that was taken over from Consul, with its private key, once the cluster has stopped trusting that CA.
 func (w *Write) dropConsulCAIfUntrusted(idx uint64) {
-	roots := collect(tableCARoots.list(w.tx, byID))
+	roots := collect(tableCARoots.list(w.Txn, byID))
 	for _, old := range consulRoots(w.ConsulObjects(KindCARoot)) {
 		if len(roots) == 0 || slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.ID == old.ID }) {
 			return // the cluster still trusts a certificate of Consul's CA
@@ -155,7 +157,7 @@ func (w *Write) dropConsulCAIfUntrusted(idx uint64) {
 
 // CALifetime returns a duration in Consul's configuration of its CA, such as "IntermediateCertTTL", or 0.
 func (s *Store) CALifetime(name string) time.Duration {
-	return caLifetimeIn(tableConsul.get(s.read(nil), byID, string(KindCAConfig)), name)
+	return caLifetimeIn(tableConsul.get(s.read(nil), byPrefix, string(KindCAConfig)), name)
 }
 
 func caLifetimeIn(config *ConsulObject, name string) time.Duration {
@@ -184,7 +186,7 @@ const defaultLeafTTL = 72 * time.Hour
 func (s *Store) LeafTTL() (ttl time.Duration, isNoted bool) {
 	tx := s.read(nil)
 	noted := LeafTTLIn(metadata(tx, nil, LeafTTLKey))
-	return cmp.Or(noted, LeafTTLIn(tableConsul.get(tx, byID, string(KindCAConfig)))), noted != 0
+	return cmp.Or(noted, LeafTTLIn(tableConsul.get(tx, byPrefix, string(KindCAConfig)))), noted != 0
 }
 
 // LeafTTLIn is like LeafTTL for one object, which may be nil, or of any kind.

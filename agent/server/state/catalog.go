@@ -88,7 +88,7 @@ func (w format2) completeService(svc *wire.NodeService) error {
 		svc.Weights = &wire.Weights{Passing: 1, Warning: 1}
 	}
 	svc.MeshSettings = svc.MeshSettings.Normal()
-	if mayRollBack(w.tx) {
+	if mayRollBack(w.Txn) {
 		return checkMeta(svc.Meta)
 	}
 	return nil
@@ -132,15 +132,15 @@ func completeCheck(c *wire.HealthCheck) error {
 // sameID compares the IDs of two services, checks or sessions.
 func (format2) sameID(a, b string) bool { return a == b || fold(a) == fold(b) }
 
-func (w *Write) node(name string) *wire.Node   { return tableNodes.get(w.tx, byID, fold(name)) }
-func (w *Write) nodeByID(id string) *wire.Node { return tableNodes.get(w.tx, byUUID, fold(id)) }
+func (w *Write) node(name string) *wire.Node   { return tableNodes.get(w.Txn, byID, fold(name)) }
+func (w *Write) nodeByID(id string) *wire.Node { return tableNodes.get(w.Txn, byUUID, fold(id)) }
 
 // service returns a service of a node, or nil. The first lookup ignores the case of the ID. Under the rules of format 1, IDs are
 // case-sensitive, so a second lookup with the exact ID may be needed.
 func (w *Write) service(node, id string) *wire.NodeService {
-	instance := tableServices.get(w.tx, byID, fold(node), fold(id))
+	instance := tableServices.get(w.Txn, byPrefix, fold(node), fold(id))
 	if instance != nil && !w.rules.sameID(instance.Service.ID, id) {
-		instance = tableServices.get(w.tx, byID, fold(node), fold(id), id)
+		instance = tableServices.get(w.Txn, byID, fold(node), fold(id), id)
 	}
 	if instance == nil {
 		return nil
@@ -150,9 +150,9 @@ func (w *Write) service(node, id string) *wire.NodeService {
 
 // check is like service, for a check.
 func (w *Write) check(node, id string) *wire.HealthCheck {
-	c := tableChecks.get(w.tx, byID, fold(node), fold(id))
+	c := tableChecks.get(w.Txn, byPrefix, fold(node), fold(id))
 	if c != nil && !w.rules.sameID(c.CheckID, id) {
-		return tableChecks.get(w.tx, byID, fold(node), fold(id), id)
+		return tableChecks.get(w.Txn, byID, fold(node), fold(id), id)
 	}
 	return c
 }
@@ -205,7 +205,7 @@ func (w *Write) putNode(idx, createIndex uint64, n *wire.Node) *wire.Node {
 
 // touchServicesOf touches, for each service on the node, the scopes with these prefixes.
 func (w *Write) touchServicesOf(idx uint64, node string, scopePrefixes ...string) {
-	for instance := range tableServices.list(w.tx, byID, node) {
+	for instance := range tableServices.list(w.Txn, byPrefix, node) {
 		for _, prefix := range scopePrefixes {
 			w.touch(idx, prefix+fold(instance.Service.Service))
 		}
@@ -242,7 +242,7 @@ func (w *Write) putService(idx uint64, node *wire.Node, cur, svc *wire.NodeServi
 // updateScopesAfterRemoval updates the scopes of a service that has lost an instance.
 func (w *Write) updateScopesAfterRemoval(idx uint64, service string) {
 	name := fold(service)
-	if tableServices.get(w.tx, byName, name) != nil {
+	if tableServices.get(w.Txn, byName, name) != nil {
 		w.touch(idx, scopeCatalog+name, scopeHealth+name)
 		return
 	}
@@ -263,7 +263,7 @@ func (format2) keepsChecksScopeOfOldName() bool { return true }
 // hasChecks reports whether any check carries this service name. After a service is renamed, its checks keep the old
 // name until they are written again.
 func (w *Write) hasChecks(service string) bool {
-	return tableChecks.get(w.tx, byName, service) != nil
+	return tableChecks.get(w.Txn, byName, service) != nil
 }
 
 // ensureCheck writes c and returns the check that is in the store afterwards. If c is
@@ -275,7 +275,7 @@ func (w *Write) hasChecks(service string) bool {
 // if the log entry asks for it with exact, and as long as Consul may apply the same log.
 func (w format2) ensureCheck(idx uint64, node *wire.Node, c *wire.HealthCheck, exact bool) *wire.HealthCheck {
 	same := identicalCheck
-	if followsConsul := exact || mayRollBack(w.tx); !followsConsul {
+	if followsConsul := exact || mayRollBack(w.Txn); !followsConsul {
 		same = sameCheck
 		c.ServiceName, c.ServiceTags = "", nil
 	}
@@ -351,7 +351,7 @@ func (w *Write) touchCheck(idx uint64, c *wire.HealthCheck) {
 	// then exists as long as any check carries the name.
 	name := fold(c.ServiceName)
 	switch {
-	case tableServices.get(w.tx, byName, name) != nil:
+	case tableServices.get(w.Txn, byName, name) != nil:
 		w.touch(idx, scopeSvcChecks+name, scopeHealth+name)
 	case !w.rules.keepsChecksScopeOfOldName(): // in format 1, the scope was deleted with the last instance
 	case w.hasChecks(name):
@@ -396,16 +396,16 @@ func (w *Write) Deregister(idx uint64, r *wire.DeregisterRequest) {
 
 func (w *Write) deleteNode(idx uint64, n *wire.Node) {
 	name := fold(n.Node)
-	for i := range tableServices.list(w.tx, byID, name) {
+	for i := range tableServices.list(w.Txn, byPrefix, name) {
 		w.deleteService(idx, name, i.Service)
 	}
-	for c := range tableChecks.list(w.tx, byID, name) {
+	for c := range tableChecks.list(w.Txn, byPrefix, name) {
 		w.deleteCheck(idx, c)
 	}
-	for c := range tableCoordinates.list(w.tx, byID, name) {
+	for c := range tableCoordinates.list(w.Txn, byPrefix, name) {
 		tableCoordinates.delete(w, idx, c)
 	}
-	for sess := range tableSessions.list(w.tx, byNode, name) {
+	for sess := range tableSessions.list(w.Txn, byNode, name) {
 		w.endSession(idx, sess)
 	}
 	tableNodes.remove(w, n)
@@ -415,7 +415,7 @@ func (w *Write) deleteNode(idx uint64, n *wire.Node) {
 
 // checksOf returns the checks of a service.
 func (w *Write) checksOf(node, serviceID string) []*wire.HealthCheck {
-	all := checksOf(w.tx, nil, byService, fold(node), fold(serviceID))
+	all := checksOf(w.Txn, byService, fold(node), fold(serviceID))
 	return slices.DeleteFunc(all, func(c *wire.HealthCheck) bool { return !w.rules.sameID(c.ServiceID, serviceID) })
 }
 

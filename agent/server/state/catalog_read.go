@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -18,34 +20,53 @@ import (
 // Nodes returns the nodes that have all key-value pairs of meta, ordered by name.
 func (s *Store) Nodes(ws WatchSet, meta map[string]string) (uint64, []*wire.Node) {
 	tx := s.read(ws)
-	nodes, _ := nodesWithMeta(tx, meta)
-	return lastIndex(tx, ws, scopeNodes), collect(nodes)
+	idx := lastIndex(tx, ws, scopeNodes)
+	if len(meta) == 0 {
+		return idx, collect(tableNodes.list(tx, byID))
+	}
+	nodes, _ := nodesWithMeta(tx, meta, nil)
+	return idx, nodes
 }
 
-// nodesWithMeta returns the nodes that have all pairs of meta, ordered by name. It visits only the nodes that have the rarest of the
-// pairs, and also returns their number.
-func nodesWithMeta(tx *revision, meta map[string]string) (nodes iter.Seq[*wire.Node], visited int) {
-	candidates, visited := tableNodes.list(tx, byID), tableNodes.count(tx, byID)
+// objectsPerNode is about how many objects a read can test for the metadata of their nodes in the time that it needs to list
+// the objects of one node.
+const objectsPerNode = 4
+
+// nodesWithMeta returns the nodes that have all pairs of meta, ordered by name. meta must not be empty. The cost follows the number of
+// nodes with the rarest pair.
+//
+// objects, which may be nil, are those among which the caller wants to select by node. If it is cheaper to test each of them,
+// nodesWithMeta gives up as soon as it knows that, and returns false.
+func nodesWithMeta(tx *memdb.Txn, meta map[string]string, objects memdb.ResultIterator) (nodes []*wire.Node, ok bool) {
+	var lists []memdb.ResultIterator
 	for k, v := range meta {
-		if n := tableNodes.count(tx, byMeta, k, v); n < visited {
-			candidates, visited = tableNodes.list(tx, byMeta, k, v), n
+		lists = append(lists, lookUp(tx, scopeNodes, byMeta, k, v))
+	}
+	found := make([][]*wire.Node, len(lists))
+	for { // go-memdb cannot count, so all lists are read in step until the shortest ends
+		for i, list := range lists {
+			n, more := list.Next().(*wire.Node)
+			if !more {
+				return append([]*wire.Node{}, found[i]...), true
+			}
+			if wire.HasMeta(n.Meta, meta) {
+				found[i] = append(found[i], n)
+			}
+		}
+		for i := 0; objects != nil && i < objectsPerNode; i++ {
+			if objects.Next() == nil {
+				return nil, false
+			}
 		}
 	}
-	return func(yield func(*wire.Node) bool) {
-		candidates(func(n *wire.Node) bool { return !wire.HasMeta(n.Meta, meta) || yield(n) })
-	}, visited
 }
 
-// fewNodesWithMeta decides how a read finds those of its objects that are on nodes with some metadata. If there are far fewer such
-// nodes than objects, it returns the nodes, and the read starts from them. Otherwise it returns nil, and the read tests each object.
-func fewNodesWithMeta(tx *revision, meta map[string]string, objects int) iter.Seq[*wire.Node] {
+// fewNodesWithMeta is like nodesWithMeta, for a read that selects among the objects that a lookup finds. meta may be empty.
+func (t table[T]) fewNodesWithMeta(tx *memdb.Txn, meta map[string]string, index string, args ...any) (nodes []*wire.Node, ok bool) {
 	if len(meta) == 0 {
-		return nil
+		return nil, false
 	}
-	if nodes, visited := nodesWithMeta(tx, meta); 4*visited < objects {
-		return nodes
-	}
-	return nil
+	return nodesWithMeta(tx, meta, lookUp(tx, string(t), index, args...))
 }
 
 // Node returns the node with this name, or nil if there is none.
@@ -61,7 +82,7 @@ func (s *Store) Node(ws WatchSet, name string) (uint64, *wire.Node) {
 // NodesBelow returns the names of the nodes that are below name in DNS: those that end in a dot followed by name.
 func (s *Store) NodesBelow(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		for n := range tableNodes.list(s.read(nil), byReversedName, reversed("."+fold(name))) {
+		for n := range tableNodes.list(s.read(nil), byReversedName+"_prefix", reversed("."+fold(name))) {
 			if !yield(n.Node) {
 				return
 			}
@@ -120,22 +141,17 @@ func (s *Store) Services(ws WatchSet, nodeMeta map[string]string, filter *Instan
 }
 
 // services computes the result of Store.Services.
-func services(tx *revision, nodeMeta map[string]string, filter *InstanceFilter) map[string][]string {
+func services(tx *memdb.Txn, nodeMeta map[string]string, filter *InstanceFilter) map[string][]string {
 	list := serviceList{tx: tx, nodeMeta: nodeMeta, tags: map[string][]string{}}
 	if filter != nil {
 		list.filter = *filter
 	}
-	if nodes := fewNodesWithMeta(tx, nodeMeta, tableNodes.count(tx, byID)); nodes != nil {
-		for i := range tableServices.listOnNodes(tx, nodes, byID) {
+	if nodes, few := tableNodes.fewNodesWithMeta(tx, nodeMeta, byID); few {
+		for i := range tableServices.listOnNodes(tx, nodes, func(*Instance) bool { return true }) {
 			list.offer(i)
 		}
 	} else {
-		tx.rows(schema.index(string(tableServices), byTags)).skim("", func(k string, r *row) (skip string) {
-			if !list.offer(r.obj.(*Instance)) {
-				return ""
-			}
-			return k[:strings.Index(k, endOfPart)+len(endOfPart)+tagsHashSize]
-		})
+		skimInstances(tx, list.offer)
 	}
 	for name, tags := range list.tags {
 		slices.Sort(tags)
@@ -146,9 +162,29 @@ func services(tx *revision, nodeMeta map[string]string, filter *InstanceFilter) 
 	return list.tags
 }
 
+// skimInstances calls visit for all instances. If visit returns true, the remaining instances with the same name and tags are
+// skipped, at the cost of one lookup.
+func skimInstances(tx *memdb.Txn, visit func(*Instance) (skipAlike bool)) {
+	var settled *wire.NodeService
+	it := lookUp(tx, scopeServices, byTags)
+	for raw := it.Next(); raw != nil; raw = it.Next() {
+		i := raw.(*Instance)
+		if settled == nil || settled.Service != i.Service.Service || !slices.Equal(settled.Tags, i.Service.Tags) {
+			if settled = nil; visit(i) {
+				settled = i.Service
+			}
+			continue
+		}
+		var err error
+		if it, err = tx.LowerBound(scopeServices, byTags, keyAfterAll(string(tagsKey(i)))); err != nil {
+			panic("state: read services by tags: " + err.Error())
+		}
+	}
+}
+
 // serviceList collects the result of Store.Services.
 type serviceList struct {
-	tx       *revision
+	tx       *memdb.Txn
 	nodeMeta map[string]string
 	filter   InstanceFilter
 	argument wire.ServiceNode // for filter.Matches
@@ -179,26 +215,24 @@ func (l *serviceList) offer(i *Instance) (settled bool) {
 	return true
 }
 
-func nodeOf(tx *revision, i *Instance) *wire.Node { return tableNodes.get(tx, byID, fold(i.Node)) }
+func nodeOf(tx *memdb.Txn, i *Instance) *wire.Node { return tableNodes.get(tx, byID, fold(i.Node)) }
 
 // instanceView returns the results of build for the instances of a service, ordered by node. The caller must not change the list,
 // which is cached in sc. The list may leave out instances on nodes that lack a pair of nodeMeta.
-func instanceView[T any](tx *revision, sc *scope, name string, nodeMeta map[string]string, build func(*revision, *Instance) T) []T {
+func instanceView[T any](tx *memdb.Txn, sc *scope, name string, nodeMeta map[string]string, build func(*memdb.Txn, *Instance) T) []T {
 	buildAll := func(instances iter.Seq[*Instance]) (out []T) {
 		for i := range instances {
 			out = append(out, build(tx, i))
 		}
 		return out
 	}
-	if len(nodeMeta) > 0 {
-		if nodes := fewNodesWithMeta(tx, nodeMeta, tableServices.count(tx, byName, name)); nodes != nil {
-			return buildAll(tableServices.listOnNodes(tx, nodes, byName, name))
-		}
+	if nodes, few := tableServices.fewNodesWithMeta(tx, nodeMeta, byName, name); few {
+		return buildAll(tableServices.listOnNodes(tx, nodes, func(i *Instance) bool { return fold(i.Service.Service) == name }))
 	}
 	return cachedView(sc, func() []T { return buildAll(tableServices.list(tx, byName, name)) })
 }
 
-// cachedView returns the result of compute, and caches it in sc for later reads. compute must read from the revision in
+// cachedView returns the result of compute, and caches it in sc for later reads. compute must read from the transaction in
 // which sc was found. One change may wake many readers, so only one of them computes the result, and the rest wait.
 func cachedView[T any](sc *scope, compute func() T) T {
 	if v, ok := sc.view.Load().(T); ok {
@@ -254,7 +288,7 @@ func (s *Store) ServiceNodesAt(ws WatchSet, address string, nodeMeta map[string]
 	return lastIndex(tx, ws, scopeNodes, scopeServices), out
 }
 
-func withNode(tx *revision, i *Instance) *wire.ServiceNode {
+func withNode(tx *memdb.Txn, i *Instance) *wire.ServiceNode {
 	return new(serviceNode(nodeOf(tx, i), i.Service))
 }
 
@@ -295,7 +329,7 @@ func (s *Store) NodeByIDAt(ws WatchSet, id string) (uint64, *wire.Node) {
 // ServicesWithID returns the services of a node whose ID equals id, ignoring case. There can be several if a cluster of
 // format 1 has registered IDs that differ only in case.
 func (s *Store) ServicesWithID(node, id string) (found []*wire.NodeService) {
-	for i := range tableServices.list(s.read(nil), byID, fold(node), fold(id)) {
+	for i := range tableServices.list(s.read(nil), byPrefix, fold(node), fold(id)) {
 		found = append(found, i.Service)
 	}
 	return found
@@ -303,7 +337,7 @@ func (s *Store) ServicesWithID(node, id string) (found []*wire.NodeService) {
 
 // ChecksWithID is like ServicesWithID, for checks.
 func (s *Store) ChecksWithID(node, id string) []*wire.HealthCheck {
-	return slices.Collect(tableChecks.list(s.read(nil), byID, fold(node), fold(id)))
+	return slices.Collect(tableChecks.list(s.read(nil), byPrefix, fold(node), fold(id)))
 }
 
 // NodeServices returns a node and its services, or nil if there is no such node.
@@ -316,7 +350,7 @@ func (s *Store) NodeServices(ws WatchSet, node string) (uint64, *wire.NodeServic
 		return idx, nil
 	}
 	out := &wire.NodeServices{Node: n, Services: map[string]*wire.NodeService{}}
-	for i := range tableServices.list(tx, byID, name) {
+	for i := range tableServices.list(tx, byPrefix, name) {
 		out.Services[i.Service.ID] = i.Service
 	}
 	return idx, out
@@ -362,13 +396,13 @@ func (s *Store) NodeDump(ws WatchSet) (uint64, []*wire.NodeInfo) {
 	return idx, out
 }
 
-func nodeInfo(tx *revision, n *wire.Node) *wire.NodeInfo {
+func nodeInfo(tx *memdb.Txn, n *wire.Node) *wire.NodeInfo {
 	info := &wire.NodeInfo{
 		ID: n.ID, Node: n.Node, Partition: n.Partition, PeerName: n.PeerName, Address: n.Address,
 		TaggedAddresses: n.TaggedAddresses, Meta: n.Meta, Services: []*wire.NodeService{},
-		Checks: checksOf(tx, nil, byID, fold(n.Node)),
+		Checks: checksOf(tx, byPrefix, fold(n.Node)),
 	}
-	for i := range tableServices.list(tx, byID, fold(n.Node)) {
+	for i := range tableServices.list(tx, byPrefix, fold(n.Node)) {
 		info.Services = append(info.Services, i.Service)
 	}
 	return info
@@ -392,7 +426,9 @@ func (s *Store) Usage(ws WatchSet) (uint64, wire.ServiceUsage) {
 	for _, k := range meshKinds {
 		u.ConnectServiceInstances[k] = 0
 	}
-	u.Nodes = tableNodes.count(tx, byID)
+	for range tableNodes.list(tx, byID) {
+		u.Nodes++
+	}
 	prev := "" // the instances come ordered by service, so each change of the name is a new service
 	for i := range tableServices.list(tx, byName) {
 		if name := fold(i.Service.Service); u.ServiceInstances == 0 || name != prev {

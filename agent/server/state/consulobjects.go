@@ -3,6 +3,8 @@ package state
 import (
 	"iter"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -34,7 +36,7 @@ func NewMetadata(key, value string, indexes wire.RaftIndex) *ConsulObject {
 }
 
 // metadata returns an entry of the system metadata, or nil, and adds it to ws.
-func metadata(tx *revision, ws WatchSet, key string) *ConsulObject {
+func metadata(tx *memdb.Txn, ws WatchSet, key string) *ConsulObject {
 	return tableConsul.watch(tx, ws, byID, string(KindMetadata), key)
 }
 
@@ -57,12 +59,12 @@ func (obj *ConsulObject) metadataValue() string {
 
 // ConsulObject returns the object of a kind with this key, or nil.
 func (w *Write) ConsulObject(kind byte, key string) *ConsulObject {
-	return tableConsul.get(w.tx, byID, string(kind), key)
+	return tableConsul.get(w.Txn, byID, string(kind), key)
 }
 
 // ConsulObjects returns all objects of a kind, ordered by key.
 func (w *Write) ConsulObjects(kind byte) iter.Seq[*ConsulObject] {
-	return tableConsul.list(w.tx, byID, string(kind))
+	return tableConsul.list(w.Txn, byPrefix, string(kind))
 }
 
 // PutConsulObject writes an object.
@@ -103,7 +105,7 @@ func (w *Write) touchIfLostServers(idx uint64, obj *ConsulObject) {
 
 // Counter returns a named number of Consul's state, such as the last serial number of its CA, or 0. Such numbers share a table
 // with the Raft indexes for blocking queries (see scope).
-func (w *Write) Counter(name string) uint64 { return lastIndex(w.tx, nil, name) }
+func (w *Write) Counter(name string) uint64 { return lastIndex(w.Txn, nil, name) }
 
 // SetCounter sets the number that Counter returns.
 func (w *Write) SetCounter(name string, index uint64) {
@@ -112,7 +114,7 @@ func (w *Write) SetCounter(name string, index uint64) {
 
 // ConsulObjects returns all objects of a kind, ordered by key, and the index of the last change of any kind.
 func (s *Store) ConsulObjects(ws WatchSet, kind byte) (uint64, []*ConsulObject) {
-	return tableConsul.all(s, ws, byID, string(kind))
+	return tableConsul.all(s, ws, byPrefix, string(kind))
 }
 
 // Text returns a field of the body of an object, or "" if the field is not a string.

@@ -22,7 +22,7 @@ func (w *Write) CoordinateBatchUpdate(idx uint64, updates []*wire.Coordinate) {
 		if node == nil {
 			continue
 		}
-		cur := tableCoordinates.get(w.tx, byID, fold(u.Node), u.Segment)
+		cur := tableCoordinates.get(w.Txn, byID, fold(u.Node), u.Segment)
 		if cur != nil && cur.Coordinate.Node == node.Node && cur.Coordinate.Partition == u.Partition &&
 			sameCoordinate(cur.Coordinate.Coord, u.Coord) {
 			continue
@@ -62,7 +62,7 @@ func (s *Store) NodeCoordinates(ws WatchSet, node string) (uint64, []*wire.Coord
 	tx := s.read(ws)
 	var idx uint64
 	out := []*wire.Coordinate{}
-	for c := range tableCoordinates.watchList(tx, ws, byID, fold(node)) {
+	for c := range tableCoordinates.watchList(tx, ws, byPrefix, fold(node)) {
 		idx = max(idx, c.Index)
 		out = append(out, c.Coordinate)
 	}

@@ -22,7 +22,7 @@ import (
 func (s *Snapshot) Digests(ctx context.Context) (map[string][]byte, error) {
 	digests := map[string][]byte{}
 	var enc canonical
-	for _, table := range allTables {
+	for table := range schema().Tables {
 		hash := sha256.New()
 		for obj := range s.objects([]string{table}) {
 			if err := ctx.Err(); err != nil {

@@ -9,7 +9,7 @@ func Waits(w WatchSet) {
 
 // LastTombstone returns the highest index of all tombstones, or 0 if there are none.
 func (s *Store) LastTombstone() (idx uint64) {
-	return s.read(nil).keys.tombstonesBelow("").newest
+	return tombstones(s.read(nil)).below("").newest
 }
 
 // Waiting returns for how many different objects and prefixes somebody waits.
@@ -21,8 +21,7 @@ func (s *Store) Waiting() int {
 
 // TableNames returns the names of all tables of the schema.
 func TableNames() (names []string) {
-	names = []string{scopeKVS, scopeTombstones}
-	for name := range schema.tables {
+	for name := range schema().Tables {
 		names = append(names, name)
 	}
 	return names

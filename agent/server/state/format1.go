@@ -131,7 +131,7 @@ func (w format1) changeKey(idx uint64, op wire.KVOp, e *wire.DirEntry) (written 
 	case op == wire.KVDeleteCAS && cur == nil:
 		return nil, false, nil
 	case op == wire.KVDeleteTree:
-		for _, entry := range slices.Collect(w.tx.keys.entries.valuesWithPrefix(e.Key)) {
+		for _, entry := range slices.Collect(w.keys().entries.valuesWithPrefix(e.Key)) {
 			w.deleteEntry(idx, entry)
 		}
 		return nil, true, nil

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -13,7 +15,7 @@ func (s *Store) NodeChecks(ws WatchSet, node string) (uint64, []*wire.HealthChec
 	tx := s.read(ws)
 	name := fold(node)
 	_, idx := scopeAndIndex(tx, ws, scopeNodeChecks+name, scopeNodesGone)
-	return idx, checksOf(tx, nil, byID, name)
+	return idx, checksOf(tx, byPrefix, name)
 }
 
 // ServiceChecks returns the checks of the instances of a service, on nodes that have all
@@ -25,7 +27,8 @@ func (s *Store) ServiceChecks(ws WatchSet, service string, nodeMeta map[string]s
 	if len(nodeMeta) > 0 {
 		idx = max(idx, lastIndex(tx, ws, scopeNodes))
 	}
-	return idx, checksOf(tx, nodeMeta, byName, name)
+	hasName := func(c *wire.HealthCheck) bool { return namesService(c) && fold(c.ServiceName) == name }
+	return idx, checksWithMeta(tx, nodeMeta, hasName, byName, name)
 }
 
 // ChecksInState returns the checks with a status, on nodes that have all pairs of nodeMeta.
@@ -34,13 +37,14 @@ func (s *Store) ChecksInState(ws WatchSet, state string, nodeMeta map[string]str
 	tx := s.read(ws)
 	var idx uint64
 	var checks []*wire.HealthCheck
+	inState := func(c *wire.HealthCheck) bool { return state == wire.HealthAny || c.Status == state }
 	switch {
 	case state == wire.HealthAny:
-		idx, checks = lastIndex(tx, ws, scopeChecks), checksOf(tx, nodeMeta, byID)
+		idx, checks = lastIndex(tx, ws, scopeChecks), checksWithMeta(tx, nodeMeta, inState, byID)
 	case statusHasScope(state):
-		idx, checks = lastIndex(tx, ws, scopeStatus+state), checksOf(tx, nodeMeta, byStatus, state)
+		idx, checks = lastIndex(tx, ws, scopeStatus+state), checksWithMeta(tx, nodeMeta, inState, byStatus, state)
 	default: // an unknown status has no scope, so a change of any check wakes the reader
-		idx, checks = lastIndex(tx, ws, scopeChecks), checksOf(tx, nodeMeta, byStatus, state)
+		idx, checks = lastIndex(tx, ws, scopeChecks), checksWithMeta(tx, nodeMeta, inState, byStatus, state)
 	}
 	if len(nodeMeta) > 0 {
 		idx = max(idx, lastIndex(tx, ws, scopeNodes))
@@ -52,20 +56,25 @@ func (s *Store) ChecksInState(ws WatchSet, state string, nodeMeta map[string]str
 func (s *Store) FailingChecks(ws WatchSet) (uint64, []*wire.HealthCheck) {
 	tx := s.read(ws)
 	return lastIndex(tx, ws, scopeStatus+wire.HealthCritical, scopeStatus+wire.HealthWarning),
-		append(checksOf(tx, nil, byStatus, wire.HealthCritical), checksOf(tx, nil, byStatus, wire.HealthWarning)...)
+		append(checksOf(tx, byStatus, wire.HealthCritical), checksOf(tx, byStatus, wire.HealthWarning)...)
 }
 
-// checksOf returns the checks that a lookup in an index finds, on nodes that have all pairs of nodeMeta. It never returns nil.
-func checksOf(tx *revision, nodeMeta map[string]string, index string, args ...string) []*wire.HealthCheck {
-	if len(nodeMeta) == 0 {
-		return collect(tableChecks.list(tx, index, args...))
-	}
-	if nodes := fewNodesWithMeta(tx, nodeMeta, tableChecks.count(tx, index, args...)); nodes != nil {
-		return collect(tableChecks.listOnNodes(tx, nodes, index, args...))
+// checksOf returns the checks that a lookup in a go-memdb index finds. It never returns nil.
+func checksOf(tx *memdb.Txn, index string, args ...any) []*wire.HealthCheck {
+	return collect(tableChecks.list(tx, index, args...))
+}
+
+// checksWithMeta is like checksOf, for the checks on nodes that have all pairs of nodeMeta. isFound reports whether the lookup would
+// find a check.
+func checksWithMeta(
+	tx *memdb.Txn, nodeMeta map[string]string, isFound func(*wire.HealthCheck) bool, index string, args ...any,
+) []*wire.HealthCheck {
+	if nodes, few := tableChecks.fewNodesWithMeta(tx, nodeMeta, index, args...); few {
+		return collect(tableChecks.listOnNodes(tx, nodes, isFound))
 	}
 	out := []*wire.HealthCheck{}
 	for c := range tableChecks.list(tx, index, args...) {
-		if wire.HasMeta(tableNodes.get(tx, byID, fold(c.Node)).Meta, nodeMeta) {
+		if len(nodeMeta) == 0 || wire.HasMeta(tableNodes.get(tx, byID, fold(c.Node)).Meta, nodeMeta) {
 			out = append(out, c)
 		}
 	}
@@ -108,9 +117,9 @@ func (s *Store) CheckServiceNodes(
 }
 
 // withChecks returns an instance with its node, the checks of the node (whose service ID is ""), and its own checks.
-func withChecks(tx *revision, i *Instance) wire.CheckServiceNode {
+func withChecks(tx *memdb.Txn, i *Instance) wire.CheckServiceNode {
 	node := fold(i.Node)
-	checks := slices.AppendSeq(checksOf(tx, nil, byService, node, ""), tableChecks.list(tx, byService, node, fold(i.Service.ID)))
+	checks := slices.AppendSeq(checksOf(tx, byService, node, ""), tableChecks.list(tx, byService, node, fold(i.Service.ID)))
 	return wire.CheckServiceNode{Node: nodeOf(tx, i), Service: i.Service, Checks: checks}
 }
 
@@ -145,7 +154,7 @@ func (s *Store) Overview(ws WatchSet) (uint64, *wire.CatalogOverview) {
 	// All nodes are counted together under the name "". That summary is returned even if there are no nodes.
 	nodes, services, checks := summaries{"": {}}, summaries{}, summaries{}
 	for n := range tableNodes.list(tx, byID) {
-		nodes.count("", checksOf(tx, nil, byService, fold(n.Node), "")...)
+		nodes.count("", checksOf(tx, byService, fold(n.Node), "")...)
 	}
 	for i := range tableServices.list(tx, byName) {
 		services.count(i.Service.Service, withChecks(tx, i).Checks...)

@@ -84,7 +84,7 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 	if w.joinToken(t.ID) != nil {
 		return fmt.Errorf("there is already a join token %.64q", t.ID)
 	}
-	tokens := collect(tableJoinTokens.list(w.tx, byID))
+	tokens := collect(tableJoinTokens.list(w.Txn, byID))
 	retention := expiredTokenRetention
 	if len(tokens) >= maxJoinTokens {
 		retention = 0
@@ -160,5 +160,5 @@ func (w *Write) JoinTokenUseAll(idx uint64, attempts []*JoinAttempt) []error {
 }
 
 func (w *Write) joinToken(id string) *wire.JoinToken {
-	return tableJoinTokens.get(w.tx, byID, id)
+	return tableJoinTokens.get(w.Txn, byID, id)
 }

@@ -147,6 +147,9 @@ func (k *keyReader) concerns(key string) bool {
 
 // Random transactions, of which some fail, leave the entries and indexes of the oracle. They wake exactly the readers of the keys that
 // they change, and do not change a snapshot.
+//
+// What we rely on in google/btree: Clone of a copy of a tree's struct leaves that tree as it is.
+// Why: Clone writes to its receiver, and a committed tree has readers.
 func TestKeysAreThoseOfAMap(t *testing.T) {
 	t.Parallel()
 	r := rand.New(rand.NewPCG(1, 2))

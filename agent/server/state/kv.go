@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -112,7 +114,7 @@ func (w *Write) withLock(next *wire.DirEntry, holder, session string) (*wire.Dir
 	return next, nil
 }
 
-func (w *Write) entry(key string) *wire.DirEntry { return w.tx.keys.entries.get(key) }
+func (w *Write) entry(key string) *wire.DirEntry { return w.keys().entries.get(key) }
 
 // putEntry replaces cur by next unless they are equal. It returns the entry that is in the
 // store afterwards.
@@ -134,7 +136,7 @@ func (w *Write) deleteEntry(idx uint64, e *wire.DirEntry) {
 
 // deleteTree deletes all keys that begin with prefix, and leaves one tombstone for them.
 func (w *Write) deleteTree(idx uint64, prefix string) {
-	deleted := slices.Collect(w.tx.keys.entries.valuesWithPrefix(prefix))
+	deleted := slices.Collect(w.keys().entries.valuesWithPrefix(prefix))
 	for _, e := range deleted {
 		w.removeEntry(idx, e)
 	}
@@ -145,17 +147,18 @@ func (w *Write) deleteTree(idx uint64, prefix string) {
 
 // addTombstone leaves a tombstone for a key, or for all keys that begin with it.
 func (w *Write) addTombstone(idx uint64, key string) {
-	w.tx.writableKeys().tombstones.put(key, idx)
+	w.writableTombstones().put(key, idx)
 }
 
 // KVSGet returns the entry of a key. If there is none, it returns nil and the index of the
 // last write to any key.
 func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry) {
 	tx := s.read(ws)
-	e := tx.keys.entries.get(key)
+	keys, anyChange := watchKeysIn(tx)
+	e := keys.entries.get(key)
 	if ws != nil {
-		sameResult := func() bool { return s.read(nil).keys.entries.get(key) == e }
-		ws.addPath(keyPath(key), tx.keys.changed, sameResult)
+		sameResult := func() bool { return keysIn(s.read(nil)).entries.get(key) == e }
+		ws.addKeyPath(keyPath(key), anyChange, sameResult)
 	}
 	if e == nil {
 		return lastIndex(tx, nil, scopeKVS, scopeTombstones), nil
@@ -169,7 +172,7 @@ func (s *Store) KVSGet(ws WatchSet, key string) (uint64, *wire.DirEntry) {
 func (s *Store) KVSList(ws WatchSet, prefix string) (uint64, []*wire.DirEntry) {
 	tx := s.read(ws)
 	listed := s.watchTree(tx, ws, prefix)
-	return listed.index, slices.AppendSeq(make([]*wire.DirEntry, 0, listed.count), tx.keys.entries.valuesWithPrefix(prefix))
+	return listed.index, slices.AppendSeq(make([]*wire.DirEntry, 0, listed.count), keysIn(tx).entries.valuesWithPrefix(prefix))
 }
 
 // treeVersion detects changes of the keys with a prefix. A write raises the index. A deletion raises the index only
@@ -180,11 +183,12 @@ type treeVersion struct {
 }
 
 // watchTree adds the keys with a prefix to ws, and returns their version.
-func (s *Store) watchTree(tx *revision, ws WatchSet, prefix string) treeVersion {
-	entries := tx.keys.entriesBelow(prefix)
+func (s *Store) watchTree(tx *memdb.Txn, ws WatchSet, prefix string) treeVersion {
+	keys, anyChange := watchKeysIn(tx)
+	entries := keys.entriesBelow(prefix)
 	seen := treeVersion{entries.count, treeIndex(tx, prefix, entries.newest)}
 	if ws != nil {
-		ws.addPath(prefixPath(prefix), tx.keys.changed, func() bool {
+		ws.addKeyPath(prefixPath(prefix), anyChange, func() bool {
 			current := s.watchTree(s.read(nil), nil, prefix)
 			// An empty list has the index of the last write to any key, so a change of that index does not count.
 			stillEmpty := seen.count == 0 && current.count == 0
@@ -195,7 +199,7 @@ func (s *Store) watchTree(tx *revision, ws WatchSet, prefix string) treeVersion 
 }
 
 // KVSCount returns the number of keys that begin with prefix.
-func (s *Store) KVSCount(prefix string) int { return s.read(nil).keys.entriesBelow(prefix).count }
+func (s *Store) KVSCount(prefix string) int { return keysIn(s.read(nil)).entriesBelow(prefix).count }
 
 // KeyFilter says which keys a list may show.
 type KeyFilter interface {
@@ -210,7 +214,7 @@ type KeyFilter interface {
 func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, filter KeyFilter) (uint64, []string) {
 	tx := s.read(ws)
 	out := []string{}
-	tx.keys.entries.skim(prefix, func(k string, _ *wire.DirEntry) (skip string) {
+	keysIn(tx).entries.skim(prefix, func(k string, _ *wire.DirEntry) (skip string) {
 		name, isFolder := k, false
 		if i := strings.Index(k[len(prefix):], separator); i >= 0 && separator != "" {
 			name, isFolder = k[:len(prefix)+i+len(separator)], true
@@ -231,14 +235,14 @@ func (s *Store) KVSListKeys(ws WatchSet, prefix, separator string, filter KeyFil
 // treeIndex returns the index of the last write or deletion among the keys that begin with prefix. newestIndex is the highest
 // ModifyIndex among these keys. If there are no such keys, newestIndex is 0, and the result is the index of the last change of
 // any key.
-func treeIndex(tx *revision, prefix string, newestIndex uint64) uint64 {
+func treeIndex(tx *memdb.Txn, prefix string, newestIndex uint64) uint64 {
 	if newestIndex == 0 {
 		return lastIndex(tx, nil, scopeKVS, scopeTombstones)
 	}
 	if prefix == "" {
 		return lastIndex(tx, nil, scopeKVS)
 	}
-	return max(newestIndex, tx.keys.tombstonesBelow(prefix).newest)
+	return max(newestIndex, tombstones(tx).below(prefix).newest)
 }
 
 // ReapTombstones removes the tombstones with an index up to and including upTo. It also ends the lock delays of those entries.
@@ -250,21 +254,21 @@ func (w *Write) ReapTombstones(idx, upTo uint64) {
 // NewestToReap returns the index of the last entry that has left a tombstone or started a lock delay, or 0.
 func (s *Store) NewestToReap() uint64 {
 	newestDelay, _ := s.delays.indexes()
-	return max(newestDelay, s.read(nil).keys.tombstonesBelow("").newest)
+	return max(newestDelay, tombstones(s.read(nil)).below("").newest)
 }
 
 // NeedsReap reports whether ReapTombstones would remove a tombstone, or may keep a server from starting a lock delay again.
 func (s *Store) NeedsReap(upTo uint64) bool {
 	newestDelay, reaped := s.delays.indexes()
-	all := s.read(nil).keys.tombstonesBelow("")
+	all := tombstones(s.read(nil)).below("")
 	return all.count > 0 && all.oldest <= upTo || reaped < min(newestDelay, upTo)
 }
 
 // reapTombstones implements ReapTombstones by Consul's rules. It reports whether it has removed a tombstone.
 func (w format2) reapTombstones(_, upTo uint64) bool {
-	due := w.tx.keys.tombstones.keysUpTo(upTo, tombstoneIndex)
+	due := tombstones(w.Txn).keysUpTo(upTo, tombstoneIndex)
 	for _, key := range due {
-		w.tx.writableKeys().tombstones.remove(key)
+		w.writableTombstones().remove(key)
 	}
 	return len(due) > 0
 }

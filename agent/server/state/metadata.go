@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -86,9 +88,9 @@ func kindOf(key string) (kind metadataKind, id string, ok bool) {
 }
 
 // grouped looks up args in an index of the table, and groups the objects that it finds by their id.
-func (k metadataKind) grouped(tx *revision, index string, args ...string) map[string][]any {
-	out := map[string][]any{}
-	for obj := range tx.objects(k.table, index, args...) {
+func (k metadataKind) grouped(tx *memdb.Txn, index string, args ...any) map[string][]any {
+	it, out := lookUp(tx, k.table, index, args...), map[string][]any{}
+	for obj := it.Next(); obj != nil; obj = it.Next() {
 		id := k.id(obj)
 		out[id] = append(out[id], obj)
 	}
@@ -96,11 +98,11 @@ func (k metadataKind) grouped(tx *revision, index string, args ...string) map[st
 }
 
 // objects returns the objects that are stored under an id.
-func (k metadataKind) objects(tx *revision, id string) []any {
+func (k metadataKind) objects(tx *memdb.Txn, id string) []any {
 	if k.oneID {
 		return k.grouped(tx, byID)[id]
 	}
-	return k.grouped(tx, byID, id)[id] // the prefix may also find objects with a longer id
+	return k.grouped(tx, byPrefix, id)[id] // the prefix may also find objects with a longer id
 }
 
 // encode returns the text for the objects with one id, or nil if there are none.
@@ -141,9 +143,6 @@ type MetadataChange struct {
 // The leader runs an operation, collects its changes, and aborts the write. Only the changes go into the log. So Consul
 // servers, which cannot run the operation, get the same data.
 func (w *Write) MetadataChanges() ([]MetadataChange, error) {
-	if w.tx.keys != w.tx.draft.base.keys {
-		return nil, fmt.Errorf("a change of %s cannot be stored as metadata", scopeKVS)
-	}
 	kindNameByTable := map[string]string{}
 	for name, kind := range metadataKinds {
 		kindNameByTable[kind.table] = name
@@ -159,7 +158,7 @@ func (w *Write) MetadataChanges() ([]MetadataChange, error) {
 		if slices.ContainsFunc(out, func(o MetadataChange) bool { return o.Key == metadataKey }) {
 			continue
 		}
-		value, err := kind.encode(kind.objects(w.tx, kind.id(c.obj)))
+		value, err := kind.encode(kind.objects(w.Txn, kind.id(c.obj)))
 		if err != nil {
 			return nil, err
 		}
@@ -182,7 +181,7 @@ func (w *Write) ChangeMetadata(idx uint64, c MetadataChange) error {
 	}
 	// Remove the objects that are stored under the key. The new objects inherit the CreateIndex of the first one.
 	var indexes wire.RaftIndex
-	for i, old := range kind.objects(w.tx, id) {
+	for i, old := range kind.objects(w.Txn, id) {
 		w.remove(kind.table, old)
 		if i == 0 {
 			indexes = *old.(indexed).Indexes()

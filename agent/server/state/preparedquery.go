@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -15,7 +17,7 @@ func NoQuery(id string) error { return fmt.Errorf("%w: '%.200s'", ErrNoQuery, id
 
 // patternKey is the key of a template in the index byPattern. The slash keeps it from being
 // empty if the template is for all names.
-func patternKey(name string) string { return "/" + name }
+func patternKey(parts ...string) []byte { return append([]byte{'/'}, parts[0]...) }
 
 // PreparedQueryCreate adds a prepared query, which must have an ID.
 func (w *Write) PreparedQueryCreate(idx uint64, q *wire.PreparedQuery) error {
@@ -39,7 +41,7 @@ func (w *Write) PreparedQueryUpdate(idx uint64, q *wire.PreparedQuery) error {
 }
 
 func (w *Write) query(id string) *wire.PreparedQuery {
-	return tableQueries.get(w.tx, byID, fold(id))
+	return tableQueries.get(w.Txn, byID, fold(id))
 }
 
 // errQueryName returns the error for a query whose name is taken.
@@ -48,13 +50,13 @@ func errQueryName(q *wire.PreparedQuery) error {
 }
 
 // otherQueryHasName reports whether another query has the name of q in an index.
-func otherQueryHasName(tx *revision, index string, q *wire.PreparedQuery) bool {
+func otherQueryHasName(tx *memdb.Txn, index string, q *wire.PreparedQuery) bool {
 	other := tableQueries.get(tx, index, fold(q.Name))
 	return other != nil && fold(other.ID) != fold(q.ID)
 }
 
 // nameTaken reports whether another query or template has the name of q.
-func nameTaken(tx *revision, q *wire.PreparedQuery) bool {
+func nameTaken(tx *memdb.Txn, q *wire.PreparedQuery) bool {
 	if q.Name == "" {
 		return false
 	}
@@ -90,10 +92,10 @@ func (w *Write) putQuery(idx uint64, old, q *wire.PreparedQuery) error {
 		index = byPattern
 	}
 	hasName := n.Name != "" || index == byPattern // for a template, "" is a name too
-	if hasName && otherQueryHasName(w.tx, index, q) {
+	if hasName && otherQueryHasName(w.Txn, index, q) {
 		return errQueryName(q)
 	}
-	if nameTaken(w.tx, q) && mayRollBack(w.tx) {
+	if nameTaken(w.Txn, q) && mayRollBack(w.Txn) {
 		return errQueryName(q)
 	}
 	if n.Session != "" && w.session(n.Session) == nil {
@@ -135,15 +137,10 @@ func (s *Store) ResolvePreparedQuery(idOrName string) *wire.PreparedQuery {
 			return q
 		}
 	}
-	var longest *wire.PreparedQuery
-	for n := range len(name) + 1 {
-		q := firstOf(tableQueries.list(tx, byPattern, name[:n]))
-		if q == nil { // no template has a name with this beginning
-			break
-		}
-		if fold(q.Name) == name[:n] {
-			longest = q
-		}
+	raw, err := tx.LongestPrefix(scopeQueries, byPattern+"_prefix", name)
+	if err != nil {
+		panic(fmt.Sprintf("state: read %s by %s: %v", scopeQueries, byPattern, err))
 	}
-	return longest
+	template, _ := raw.(*wire.PreparedQuery)
+	return template
 }

@@ -28,7 +28,7 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 	stored := *r
 	// Revoke the join tokens that the node has used. A revocation covers the certificates that were issued up to its Time, so it must
 	// not be dated before any of these uses.
-	for t := range tableJoinTokens.list(w.tx, byID) {
+	for t := range tableJoinTokens.list(w.Txn, byID) {
 		usedByNode := false
 		for _, u := range t.UsedBy {
 			if fold(u.Node) != fold(r.Node) {
@@ -47,7 +47,7 @@ func (w *Write) Revoke(idx uint64, r *wire.Revocation) error {
 	}
 	// Merge an earlier revocation of the same node into the new one, keeping the later times, and remove the expired ones of
 	// other nodes.
-	for old := range tableRevocations.list(w.tx, byID) {
+	for old := range tableRevocations.list(w.Txn, byID) {
 		switch {
 		case fold(old.Node) == fold(r.Node):
 			if old.Time.After(stored.Time) {

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"fmt"
 	"iter"
 	"maps"
 	"slices"
@@ -68,9 +69,16 @@ func (s *Store) rowsBelow(prefix string) iter.Seq[*wire.RosterRow] {
 // notesBelow returns the notes whose keys begin with prefix. It leaves out those for which decode returns nil.
 func notesBelow[T any](s *Store, prefix string, decode func(*ConsulObject) *T) iter.Seq[*T] {
 	return func(yield func(*T) bool) {
-		rows := s.read(nil).rows(schema.index(string(tableConsul), byID))
-		for r := range rows.valuesWithPrefix(keyPrefix(string(KindMetadata), prefix)) {
-			if decoded := decode(r.obj.(*ConsulObject)); decoded != nil && !yield(decoded) {
+		it, err := s.read(nil).LowerBound(string(tableConsul), byID, string(KindMetadata), prefix)
+		if err != nil {
+			panic(fmt.Sprintf("state: read the roster: %v", err))
+		}
+		for raw := it.Next(); raw != nil; raw = it.Next() {
+			note := raw.(*ConsulObject)
+			if !strings.HasPrefix(note.MetadataKey(), prefix) {
+				return
+			}
+			if decoded := decode(note); decoded != nil && !yield(decoded) {
 				return
 			}
 		}

@@ -19,7 +19,7 @@ var scannedTables = map[string]string{
 // concern: it finds its objects in an index.
 func TestNoWriteScansALargeTable(t *testing.T) {
 	t.Parallel()
-	scan := regexp.MustCompile(`(table\w+)\.list\(w\.tx, \w+\)`) // a lookup without arguments
+	scan := regexp.MustCompile(`(table\w+)\.list\(w\.Txn, \w+\)`) // a lookup without arguments
 	files, err := filepath.Glob("*.go")
 	must(t, err)
 	found := map[string]bool{}

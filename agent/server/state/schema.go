@@ -1,12 +1,16 @@
 package state
 
 import (
+	"bytes"
 	"crypto/sha256"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"github.com/hashicorp/go-memdb"
 
 	"lictor/rpc/wire"
 )
@@ -16,6 +20,8 @@ const (
 	tableNodes       table[wire.Node]            = scopeNodes
 	tableServices    table[Instance]             = scopeServices
 	tableChecks      table[wire.HealthCheck]     = scopeChecks
+	tableKVS         table[keyTree]              = scopeKVS        // at most one object: the tree of all entries
+	tableTombstones  table[tombstoneTree]        = scopeTombstones // at most one object: the tree of all tombstones
 	tableSessions    table[wire.Session]         = scopeSessions
 	tableCoordinates table[NodeCoordinate]       = scopeCoordinates
 	tableAutopilot   table[wire.AutopilotConfig] = "autopilot" // one at most
@@ -35,11 +41,12 @@ const (
 	tableIndex       table[scope]                = "index"
 )
 
-// Names of the indexes of tables, which have nothing to do with Raft indexes. A lookup may give only the first parts of a key.
+// Names of go-memdb's indexes, which have nothing to do with Raft indexes. The suffix "_prefix" makes a lookup match by prefix.
 // The primary keys of services and checks contain the ID twice: in lower case, and unchanged. A cluster whose log has format 1
 // (see format1.go) may have two IDs that differ only in case.
 const (
 	byID           = "id"
+	byPrefix       = "id_prefix"
 	byUUID         = "uuid"
 	byName         = "name"
 	byService      = "service" // checks of one service of one node
@@ -86,26 +93,37 @@ type scope struct {
 // key encodes several parts as one key. Different lists of parts have different keys, and
 // keys sort like their parts. Each part ends with endOfPart. A 0 inside a part is written as
 // 0 ff.
-func key(parts ...string) string {
-	var buffer [128]byte
-	b := buffer[:0]
+func key(parts ...string) []byte {
+	n := 0
 	for _, p := range parts {
-		b = append(append(b, strings.ReplaceAll(p, "\x00", "\x00\xff")...), endOfPart...)
+		n += len(p) + 2
 	}
-	return string(b)
+	b := make([]byte, 0, n+16) // memdb appends the primary key
+	for _, p := range parts {
+		b = appendPart(b, p)
+	}
+	return b
 }
 
 const endOfPart = "\x00\x01"
 
-// keyPrefix is like key, but the last part is only the beginning of a part.
-func keyPrefix(parts ...string) string { return strings.TrimSuffix(key(parts...), endOfPart) }
+func appendPart(b []byte, p string) []byte {
+	for {
+		i := strings.IndexByte(p, 0)
+		if i < 0 {
+			return append(append(b, p...), endOfPart...)
+		}
+		b = append(append(b, p[:i]...), 0, 0xff)
+		p = p[i+1:]
+	}
+}
 
-// addressKey returns the same key for all spellings of an IP address, or "" if text is not
+// addressKey returns the same key for all spellings of an IP address, or nil if text is not
 // an IP address.
-func addressKey(text string) string {
+func addressKey(text string) []byte {
 	a, err := netip.ParseAddr(text)
 	if err != nil {
-		return ""
+		return nil
 	}
 	return key(a.Unmap().WithZone("").String())
 }
@@ -118,55 +136,69 @@ func reversed(s string) string {
 	return string(b)
 }
 
-// indexSchema says under which keys an index lists the objects of its table. It has either keyOf or keysOf.
-type indexSchema struct {
-	table, name string
-	position    int  // in revision.indexes
-	unique      bool // each key belongs to one object. Otherwise the object's primary key is appended to its keys
-
-	keyOf  func(obj any) string    // returns "" if the object is not in the index
-	keysOf func(obj any) []string  // for an index that lists an object several times
-	argKey func(arg string) string // makes the raw key for the argument of a lookup; if it is nil, the function key does
+// indexer makes the keys of one index of a table of T.
+type indexer[T any] struct {
+	keyOf  func(T) []byte         // key of an object; nil if the object is not in the index
+	argKey func(...string) []byte // key of the arguments of a lookup; if argKey is nil, the function key is used
 }
 
-// appendKeys appends the keys of the object with the primary key id to an empty list. They are sorted.
-func (x *indexSchema) appendKeys(keys []string, obj any, id string) []string {
-	if x.unique {
-		id = ""
+func (x indexer[T]) FromObject(raw any) (bool, []byte, error) {
+	obj, ok := raw.(T)
+	if !ok {
+		return false, nil, fmt.Errorf("a %T in a table of %T", raw, obj)
 	}
-	if x.keysOf != nil {
-		for _, k := range x.keysOf(obj) {
-			keys = append(keys, k+id)
+	k := x.keyOf(obj)
+	return k != nil, k, nil
+}
+
+func (x indexer[T]) FromArgs(args ...any) ([]byte, error) { return joinArgs(x.argKey, args) }
+
+func (x indexer[T]) PrefixFromArgs(args ...any) ([]byte, error) { return joinArgs(x.argKey, args) }
+
+func joinArgs(join func(...string) []byte, args []any) ([]byte, error) {
+	var buf [2]string
+	parts := buf[:0]
+	for _, a := range args {
+		s, ok := a.(string)
+		if !ok {
+			return nil, fmt.Errorf("a %T as part of a key", a)
 		}
-		slices.Sort(keys)
-	} else if k := x.keyOf(obj); k != "" {
-		keys = append(keys, k+id)
+		parts = append(parts, s)
 	}
-	return keys
-}
-
-// keyOfArgs returns the key, or the beginning of the keys, that a lookup with these arguments finds.
-func (x *indexSchema) keyOfArgs(args []string) string {
-	if x.argKey != nil && len(args) > 0 {
-		return x.argKey(args[0])
+	if join == nil {
+		return key(parts...), nil
 	}
-	return key(args...)
+	return join(parts...), nil
 }
 
 // rawKey is the key of a single string without an end mark, so that a lookup can use any
 // prefix of the string.
-func rawKey(arg string) string { return arg }
+func rawKey(parts ...string) []byte { return []byte(parts[0]) }
 
-// keyIf returns the key for a partial index: "", which leaves the object out of the index, unless condition is true.
-func keyIf(condition bool, part string) string {
+// keyIf returns the key for a partial index: nil, which leaves the object out of the index, unless condition is true.
+func keyIf(condition bool, part string) []byte {
 	if !condition {
-		return ""
+		return nil
 	}
 	return key(part)
 }
 
+// multiIndexer makes the keys of an index in which an object of the type T has any number of keys.
+type multiIndexer[T any] func(T) [][]byte
+
+func (keysOf multiIndexer[T]) FromObject(raw any) (bool, [][]byte, error) {
+	obj, ok := raw.(T)
+	if !ok {
+		return false, nil, fmt.Errorf("a %T in a table of %T", raw, obj)
+	}
+	keys := keysOf(obj)
+	return len(keys) > 0, keys, nil
+}
+
+func (multiIndexer[T]) FromArgs(args ...any) ([]byte, error) { return joinArgs(nil, args) }
+
 // checkKeys returns the keys of the checks that a session depends on.
-func checkKeys(s *wire.Session) (keys []string) {
+func checkKeys(s *wire.Session) (keys [][]byte) {
 	for _, id := range requiredCheckIDs(s) {
 		keys = append(keys, key(fold(s.Node), fold(id)))
 	}
@@ -174,11 +206,12 @@ func checkKeys(s *wire.Session) (keys []string) {
 }
 
 // metaKeys returns the keys of a node in the index byMeta.
-func metaKeys(n *wire.Node) []string {
-	keys := make([]string, 0, len(n.Meta))
+func metaKeys(n *wire.Node) [][]byte {
+	keys := make([][]byte, 0, len(n.Meta))
 	for k, v := range n.Meta {
 		keys = append(keys, key(k, v))
 	}
+	slices.SortFunc(keys, bytes.Compare) // go-memdb rewrites a key whose position has changed
 	return keys
 }
 
@@ -186,9 +219,9 @@ func metaKeys(n *wire.Node) []string {
 const tagsHashSize = 16
 
 // tagsKey returns the key of an instance in the index byTags.
-func tagsKey(i *Instance) string {
-	sum := sha256.Sum256([]byte(key(i.Service.Tags...)))
-	return key(i.Service.Service) + string(sum[:tagsHashSize])
+func tagsKey(i *Instance) []byte {
+	sum := sha256.Sum256(key(i.Service.Tags...))
+	return append(key(i.Service.Service), sum[:tagsHashSize]...)
 }
 
 // The first part of a key in the index byLink.
@@ -199,8 +232,8 @@ const (
 )
 
 // linkKeys returns the keys of a token or a role in the index byLink.
-func linkKeys(policies, roles []wire.ACLLink, services []string) []string {
-	keys := make([]string, 0, len(policies)+len(roles)+len(services))
+func linkKeys(policies, roles []wire.ACLLink, services []string) [][]byte {
+	keys := make([][]byte, 0, len(policies)+len(roles)+len(services))
 	for _, l := range policies {
 		keys = append(keys, key(linkToPolicy, fold(l.ID)))
 	}
@@ -213,120 +246,101 @@ func linkKeys(policies, roles []wire.ACLLink, services []string) []string {
 	return keys
 }
 
-// nonUnique returns an index in which several objects may have the same key. keyOf returns the key of an object.
-func nonUnique[T any](name string, keyOf func(T) string) *indexSchema {
-	return &indexSchema{name: name, keyOf: func(obj any) string { return keyOf(obj.(T)) }}
+// unique returns an index in which each key belongs to one object. keyOf returns the key of an object.
+func unique[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
+	return uniqueWith(name, nil, keyOf)
 }
 
-// unique is like nonUnique, for an index in which each key belongs to one object.
-func unique[T any](name string, keyOf func(T) string) *indexSchema {
-	x := nonUnique(name, keyOf)
-	x.unique = true
-	return x
+// nonUnique is like unique, for an index in which several objects may have the same key.
+func nonUnique[T any](name string, keyOf func(T) []byte) *memdb.IndexSchema {
+	return &memdb.IndexSchema{Name: name, AllowMissing: true, Indexer: indexer[T]{keyOf: keyOf}}
 }
 
 // multiple is like nonUnique, for an index in which an object has any number of keys.
-func multiple[T any](name string, keysOf func(T) []string) *indexSchema {
-	return &indexSchema{name: name, keysOf: func(obj any) []string { return keysOf(obj.(T)) }}
+func multiple[T any](name string, keysOf func(T) [][]byte) *memdb.IndexSchema {
+	return &memdb.IndexSchema{Name: name, AllowMissing: true, Indexer: multiIndexer[T](keysOf)}
 }
 
-// withArgKey returns x for lookups whose keys argKey makes.
-func (x *indexSchema) withArgKey(argKey func(string) string) *indexSchema {
-	x.argKey = argKey
-	return x
-}
-
-// storeSchema has the indexes of all tables.
-type storeSchema struct {
-	tables     map[string][]*indexSchema // the first index of each table is byID
-	indexCount int
-}
-
-// index returns an index of a table. It panics if there is none with that name.
-func (s *storeSchema) index(table, name string) *indexSchema {
-	for _, x := range s.tables[table] {
-		if x.name == name {
-			return x
-		}
-	}
-	panic("state: the table " + table + " has no index " + name)
+// uniqueWith is like unique, for an index whose lookups have keys that argKey makes.
+func uniqueWith[T any](name string, argKey func(...string) []byte, keyOf func(T) []byte) *memdb.IndexSchema {
+	return &memdb.IndexSchema{Name: name, Unique: true, AllowMissing: name != byID, Indexer: indexer[T]{keyOf, argKey}}
 }
 
 // define adds the table to a schema.
-func (t table[T]) define(s *storeSchema, indexes ...*indexSchema) {
+func (t table[T]) define(s *memdb.DBSchema, indexes ...*memdb.IndexSchema) {
+	indexByName := map[string]*memdb.IndexSchema{}
 	for _, x := range indexes {
-		x.table, x.position = string(t), s.indexCount
-		s.indexCount++
+		indexByName[x.Name] = x
 	}
-	s.tables[string(t)] = indexes
+	s.Tables[string(t)] = &memdb.TableSchema{Name: string(t), Indexes: indexByName}
 }
 
-var schema = defineTables()
-
-// defineTables defines all tables and their indexes. A table that holds at most one object gives it a constant key.
-func defineTables() *storeSchema {
-	s := &storeSchema{tables: map[string][]*indexSchema{}}
+// schema defines all tables and their indexes. A table that holds at most one object gives it the constant key "".
+func schema() *memdb.DBSchema {
+	s := &memdb.DBSchema{Tables: map[string]*memdb.TableSchema{}}
 	tableNodes.define(s,
-		unique(byID, func(n *wire.Node) string { return key(fold(n.Node)) }),
-		unique(byUUID, func(n *wire.Node) string { return keyIf(n.ID != "", fold(n.ID)) }),
-		nonUnique(byAddress, func(n *wire.Node) string { return addressKey(n.Address) }),
+		unique(byID, func(n *wire.Node) []byte { return key(fold(n.Node)) }),
+		unique(byUUID, func(n *wire.Node) []byte { return keyIf(n.ID != "", fold(n.ID)) }),
+		nonUnique(byAddress, func(n *wire.Node) []byte { return addressKey(n.Address) }),
 		multiple(byMeta, metaKeys),
-		nonUnique(byReversedName, func(n *wire.Node) string {
+		&memdb.IndexSchema{Name: byReversedName, AllowMissing: true, Indexer: indexer[*wire.Node]{argKey: rawKey, keyOf: func(n *wire.Node) []byte {
 			return keyIf(strings.Contains(n.Node, "."), reversed(fold(n.Node)))
-		}).withArgKey(rawKey))
+		}}})
 	tableServices.define(s,
-		unique(byID, func(i *Instance) string { return key(fold(i.Node), fold(i.Service.ID), i.Service.ID) }),
-		nonUnique(byName, func(i *Instance) string { return key(fold(i.Service.Service)) }),
-		nonUnique(byTags, tagsKey),
-		nonUnique(byAddress, func(i *Instance) string { return addressKey(i.Service.Address) }))
+		unique(byID, func(i *Instance) []byte { return key(fold(i.Node), fold(i.Service.ID), i.Service.ID) }),
+		nonUnique(byName, func(i *Instance) []byte { return key(fold(i.Service.Service)) }),
+		&memdb.IndexSchema{Name: byTags, Indexer: indexer[*Instance]{keyOf: tagsKey, argKey: rawKey}},
+		nonUnique(byAddress, func(i *Instance) []byte { return addressKey(i.Service.Address) }))
 	tableChecks.define(s,
-		unique(byID, func(c *wire.HealthCheck) string { return key(fold(c.Node), fold(c.CheckID), c.CheckID) }),
-		nonUnique(byService, func(c *wire.HealthCheck) string { return key(fold(c.Node), fold(c.ServiceID)) }),
-		nonUnique(byName, func(c *wire.HealthCheck) string { return keyIf(namesService(c), fold(c.ServiceName)) }),
-		nonUnique(byStatus, func(c *wire.HealthCheck) string { return key(c.Status) }))
+		unique(byID, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.CheckID), c.CheckID) }),
+		nonUnique(byService, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.ServiceID)) }),
+		nonUnique(byName, func(c *wire.HealthCheck) []byte { return keyIf(namesService(c), fold(c.ServiceName)) }),
+		nonUnique(byStatus, func(c *wire.HealthCheck) []byte { return key(c.Status) }))
+	tableKVS.define(s, unique(byID, func(*keyTree) []byte { return key("") }))
+	tableTombstones.define(s, unique(byID, func(*tombstoneTree) []byte { return key("") }))
 	tableSessions.define(s,
-		unique(byID, func(s *wire.Session) string { return key(fold(s.ID)) }),
-		nonUnique(byNode, func(s *wire.Session) string { return key(fold(s.Node)) }),
+		unique(byID, func(s *wire.Session) []byte { return key(fold(s.ID)) }),
+		nonUnique(byNode, func(s *wire.Session) []byte { return key(fold(s.Node)) }),
 		multiple(byCheck, checkKeys))
-	tableCoordinates.define(s, unique(byID, func(c *NodeCoordinate) string { return key(fold(c.Coordinate.Node), c.Coordinate.Segment) }))
-	tableAutopilot.define(s, unique(byID, func(*wire.AutopilotConfig) string { return key("") }))
+	tableCoordinates.define(s, unique(byID, func(c *NodeCoordinate) []byte { return key(fold(c.Coordinate.Node), c.Coordinate.Segment) }))
+	tableAutopilot.define(s, unique(byID, func(*wire.AutopilotConfig) []byte { return key("") }))
 	tableQueries.define(s,
-		unique(byID, func(q *wire.PreparedQuery) string { return key(fold(q.ID)) }),
-		unique(byName, func(q *wire.PreparedQuery) string { return keyIf(q.Name != "" && q.Template.Type == "", fold(q.Name)) }),
-		unique(byPattern, func(q *wire.PreparedQuery) string {
+		unique(byID, func(q *wire.PreparedQuery) []byte { return key(fold(q.ID)) }),
+		unique(byName, func(q *wire.PreparedQuery) []byte { return keyIf(q.Name != "" && q.Template.Type == "", fold(q.Name)) }),
+		uniqueWith(byPattern, patternKey, func(q *wire.PreparedQuery) []byte {
 			if q.Template.Type == "" {
-				return ""
+				return nil
 			}
 			return patternKey(fold(q.Name))
-		}).withArgKey(patternKey),
-		nonUnique(byToken, func(q *wire.PreparedQuery) string { return keyIf(q.TokenAccessor != "", fold(q.TokenAccessor)) }),
-		nonUnique(bySession, func(q *wire.PreparedQuery) string { return keyIf(q.Session != "", fold(q.Session)) }))
-	tableCARoots.define(s, unique(byID, func(r *wire.CARoot) string { return key(r.ID) }))
-	tableJoinTokens.define(s, unique(byID, func(t *wire.JoinToken) string { return key(t.ID) }))
-	tableRevocations.define(s, unique(byID, func(r *wire.Revocation) string { return key(fold(r.Node)) }))
-	tableSecurePlan.define(s, unique(byID, func(*wire.SecurePlan) string { return key("") }))
-	tableAreas.define(s, unique(byID, func(a *wire.Area) string { return key(a.ID) }))
+		}),
+		nonUnique(byToken, func(q *wire.PreparedQuery) []byte { return keyIf(q.TokenAccessor != "", fold(q.TokenAccessor)) }),
+		nonUnique(bySession, func(q *wire.PreparedQuery) []byte { return keyIf(q.Session != "", fold(q.Session)) }))
+	tableCARoots.define(s, unique(byID, func(r *wire.CARoot) []byte { return key(r.ID) }))
+	tableJoinTokens.define(s, unique(byID, func(t *wire.JoinToken) []byte { return key(t.ID) }))
+	tableRevocations.define(s, unique(byID, func(r *wire.Revocation) []byte { return key(fold(r.Node)) }))
+	tableSecurePlan.define(s, unique(byID, func(*wire.SecurePlan) []byte { return key("") }))
+	tableAreas.define(s, unique(byID, func(a *wire.Area) []byte { return key(a.ID) }))
 	tableTokens.define(s,
-		unique(byID, func(t *wire.ACLToken) string { return key(fold(t.AccessorID)) }),
-		unique(bySecret, func(t *wire.ACLToken) string { return secretKey(t.SecretID) }).withArgKey(secretKey),
-		nonUnique(byMethod, func(t *wire.ACLToken) string { return keyIf(t.AuthMethod != "", t.AuthMethod) }),
-		multiple(byLink, func(t *wire.ACLToken) []string { return linkKeys(t.Policies, t.Roles, t.ServiceNames()) }),
+		unique(byID, func(t *wire.ACLToken) []byte { return key(fold(t.AccessorID)) }),
+		uniqueWith(bySecret, secretKey, func(t *wire.ACLToken) []byte { return secretKey(t.SecretID) }),
+		nonUnique(byMethod, func(t *wire.ACLToken) []byte { return keyIf(t.AuthMethod != "", t.AuthMethod) }),
+		multiple(byLink, func(t *wire.ACLToken) [][]byte { return linkKeys(t.Policies, t.Roles, t.ServiceNames()) }),
 		nonUnique(byExpiry, expiryKey))
 	tablePolicies.define(s,
-		unique(byID, func(p *wire.ACLPolicy) string { return key(fold(p.ID)) }),
-		unique(byName, func(p *wire.ACLPolicy) string { return key(p.Name) }),
-		unique(byFolded, func(p *wire.ACLPolicy) string { return key(fold(p.Name), p.Name) }))
+		unique(byID, func(p *wire.ACLPolicy) []byte { return key(fold(p.ID)) }),
+		unique(byName, func(p *wire.ACLPolicy) []byte { return key(p.Name) }),
+		unique(byFolded, func(p *wire.ACLPolicy) []byte { return key(fold(p.Name), p.Name) }))
 	tableRoles.define(s,
-		unique(byID, func(r *wire.ACLRole) string { return key(fold(r.ID)) }),
-		unique(byName, func(r *wire.ACLRole) string { return key(r.Name) }),
-		multiple(byLink, func(r *wire.ACLRole) []string { return linkKeys(r.Policies, nil, nil) }),
-		unique(byFolded, func(r *wire.ACLRole) string { return key(fold(r.Name), r.Name) }))
-	tableMethods.define(s, unique(byID, func(m *wire.ACLAuthMethod) string { return key(m.Name) }))
+		unique(byID, func(r *wire.ACLRole) []byte { return key(fold(r.ID)) }),
+		unique(byName, func(r *wire.ACLRole) []byte { return key(r.Name) }),
+		multiple(byLink, func(r *wire.ACLRole) [][]byte { return linkKeys(r.Policies, nil, nil) }),
+		unique(byFolded, func(r *wire.ACLRole) []byte { return key(fold(r.Name), r.Name) }))
+	tableMethods.define(s, unique(byID, func(m *wire.ACLAuthMethod) []byte { return key(m.Name) }))
 	tableRules.define(s,
-		unique(byID, func(r *wire.ACLBindingRule) string { return key(fold(r.ID)) }),
-		nonUnique(byMethod, func(r *wire.ACLBindingRule) string { return key(r.AuthMethod) }))
-	tableUses.define(s, unique(byID, func(u *ACLTokenUse) string { return usesKey(u.AccessorID) }).withArgKey(rawKey))
-	tableConsul.define(s, unique(byID, func(k *ConsulObject) string { return key(string(k.Kind), k.Key) }))
-	tableIndex.define(s, unique(byID, func(c *scope) string { return c.Key }).withArgKey(rawKey))
+		unique(byID, func(r *wire.ACLBindingRule) []byte { return key(fold(r.ID)) }),
+		nonUnique(byMethod, func(r *wire.ACLBindingRule) []byte { return key(r.AuthMethod) }))
+	tableUses.define(s, uniqueWith(byID, rawKey, func(u *ACLTokenUse) []byte { return []byte(usesKey(u.AccessorID)) }))
+	tableConsul.define(s, unique(byID, func(k *ConsulObject) []byte { return key(string(k.Kind), k.Key) }))
+	tableIndex.define(s, uniqueWith(byID, rawKey, func(c *scope) []byte { return []byte(c.Key) }))
 	return s
 }

@@ -11,7 +11,7 @@ func (s *Store) SecurePlan(ws WatchSet) (uint64, *wire.SecurePlan) {
 // SecurePlanCAS replaces the plan if its ModifyIndex is that of p, and reports whether it did.
 // If there is no plan yet, the ModifyIndex of p must be 0.
 func (w *Write) SecurePlanCAS(idx uint64, p *wire.SecurePlan) bool {
-	cur := tableSecurePlan.get(w.tx, byID, "")
+	cur := tableSecurePlan.get(w.Txn, byID, "")
 	if indexesOf(cur).ModifyIndex != p.ModifyIndex {
 		return false
 	}

@@ -41,7 +41,7 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 	n.Node = node.Node
 	// Stored entries must keep their effect, which is to move Checks into NodeChecks.
 	// Consul's rule applies as long as Consul may apply the same log.
-	if len(n.Checks) > 0 && !mayRollBack(w.tx) {
+	if len(n.Checks) > 0 && !mayRollBack(w.Txn) {
 		n.NodeChecks = withOldChecks(&n)
 	}
 	for _, id := range requiredCheckIDs(&n) {
@@ -60,7 +60,7 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 
 // session returns the session with an ID, or nil. The table's index ignores the case of the ID, but the rules of format 1 do not.
 func (w *Write) session(id string) *wire.Session {
-	sess := tableSessions.get(w.tx, byID, fold(id))
+	sess := tableSessions.get(w.Txn, byID, fold(id))
 	if sess != nil && !w.rules.sameID(sess.ID, id) {
 		return nil
 	}
@@ -110,7 +110,7 @@ func (w *Write) removeSession(idx uint64, sess *wire.Session) {
 // endSession removes a session with all the consequences that SessionDestroy describes, and makes its session checks critical.
 func (w *Write) endSession(idx uint64, sess *wire.Session) {
 	w.removeSession(idx, sess)
-	keys := w.tx.keys.heldBy(sess.ID)
+	keys := w.keys().heldBy(sess.ID)
 	for _, key := range keys {
 		e := w.entry(key)
 		if sess.Behavior == wire.SessionDelete {
@@ -121,7 +121,7 @@ func (w *Write) endSession(idx uint64, sess *wire.Session) {
 		n.Session = ""
 		w.putEntry(idx, e, &n)
 	}
-	for q := range tableQueries.list(w.tx, bySession, fold(sess.ID)) {
+	for q := range tableQueries.list(w.Txn, bySession, fold(sess.ID)) {
 		tableQueries.delete(w, idx, q)
 	}
 	if sess.LockDelay > 0 && len(keys) > 0 {
@@ -142,7 +142,7 @@ func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, sess
 	if sess.Name == "" {
 		return
 	}
-	for c := range tableChecks.list(w.tx, byID, fold(sess.Node)) {
+	for c := range tableChecks.list(w.Txn, byPrefix, fold(sess.Node)) {
 		if !w.rules.isSessionCheck(c) || c.Definition.SessionName != sess.Name {
 			continue
 		}
@@ -159,7 +159,7 @@ func (w *Write) updateSessionChecks(idx uint64, sess *wire.Session, status, sess
 
 // endSessionsOf ends the sessions that depend on c.
 func (w *Write) endSessionsOf(idx uint64, c *wire.HealthCheck) {
-	for sess := range tableSessions.list(w.tx, byCheck, fold(c.Node), fold(c.CheckID)) {
+	for sess := range tableSessions.list(w.Txn, byCheck, fold(c.Node), fold(c.CheckID)) {
 		// The table's index ignores the case of check IDs, so compare them again under the rules of this log entry.
 		if slices.ContainsFunc(requiredCheckIDs(sess), func(id string) bool { return w.rules.sameID(id, c.CheckID) }) {
 			w.endSession(idx, sess)
@@ -174,7 +174,7 @@ func (s *Store) SessionGet(ws WatchSet, id string) (uint64, *wire.Session) {
 }
 
 // SessionLocks returns the keys that a session has locked.
-func (s *Store) SessionLocks(id string) []string { return s.read(nil).keys.heldBy(id) }
+func (s *Store) SessionLocks(id string) []string { return keysIn(s.read(nil)).heldBy(id) }
 
 // SessionList returns all sessions, ordered by ID.
 func (s *Store) SessionList(ws WatchSet) (uint64, []*wire.Session) {

@@ -6,16 +6,18 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
 // Snapshot is a read-only view of the store at one moment. Later writes do not change it.
 // Any goroutine may use it until Close. Equal stores return their objects in the same
 // order.
-type Snapshot struct{ tx *revision }
+type Snapshot struct{ tx *memdb.Txn }
 
 // Snapshot returns a view of the whole store. The caller closes it.
-func (s *Store) Snapshot() *Snapshot { return &Snapshot{s.read(nil)} }
+func (s *Store) Snapshot() *Snapshot { return &Snapshot{s.db.Txn(false)} }
 
 // Close releases the memory of the view.
 func (s *Snapshot) Close() { s.tx = nil }
@@ -52,7 +54,6 @@ var (
 		string(tableTokens), string(tablePolicies), string(tableRoles), string(tableMethods), string(tableRules), string(tableUses),
 	}
 	otherTables = []string{scopeCoordinates, string(tableAutopilot), scopeConsul}
-	allTables   = slices.Concat(dataTables, membershipTables, aclTables, otherTables)
 )
 
 // IsMembershipScope reports whether a scope is that of the CA certificates, the join tokens, the revocations or the plan
@@ -69,7 +70,9 @@ func IsACLScope(scope string) bool {
 }
 
 // All returns all objects, as Restore.Put takes them. Nodes come before their services, and services before their checks.
-func (s *Snapshot) All() iter.Seq[any] { return s.objects(allTables) }
+func (s *Snapshot) All() iter.Seq[any] {
+	return s.objects(slices.Concat(dataTables, membershipTables, aclTables, otherTables))
+}
 
 // Membership returns the objects that decide which agents belong to the cluster, and the network areas.
 func (s *Snapshot) Membership() iter.Seq[any] { return s.objects(membershipTables) }
@@ -77,59 +80,44 @@ func (s *Snapshot) Membership() iter.Seq[any] { return s.objects(membershipTable
 // AccessControl returns the objects of access control.
 func (s *Snapshot) AccessControl() iter.Seq[any] { return s.objects(aclTables) }
 
-// objects returns the objects of these tables, in the form for a snapshot.
+// objects returns the objects of these tables, in the form for a snapshot. The trees of KV entries and of tombstones, which are
+// one object each in their tables, are returned element by element.
 func (s *Snapshot) objects(tables []string) iter.Seq[any] {
 	return func(yield func(any) bool) {
+		more := true
 		for _, table := range tables {
-			if !s.yieldTable(table, yield) {
-				return
+			it := lookUp(s.tx, table, byID)
+			for obj := it.Next(); obj != nil && more; obj = it.Next() {
+				switch o := obj.(type) {
+				case *scope:
+					more = yield(&ScopeIndex{o.Key, o.Index})
+				case *keyTree:
+					for e := range o.entries.valuesWithPrefix("") {
+						if !yield(e) {
+							return
+						}
+					}
+				case *tombstoneTree:
+					for key, idx := range o.withPrefix("") {
+						if !yield(&Tombstone{key, idx}) {
+							return
+						}
+					}
+				case *wire.PreparedQuery:
+					more = yield(withSecret(s.tx, o))
+				case *ConsulObject:
+					more = yield(withConsulsIndex(s.tx, o))
+				default:
+					more = yield(obj)
+				}
 			}
 		}
 	}
-}
-
-// yieldTable calls yield for each object of a table. It stops and returns false when yield does. The KV entries and the tombstones
-// count as tables here.
-func (s *Snapshot) yieldTable(table string, yield func(any) bool) bool {
-	switch table {
-	case scopeKVS:
-		for e := range s.Entries() {
-			if !yield(e) {
-				return false
-			}
-		}
-	case scopeTombstones:
-		for key, idx := range s.tx.keys.tombstones.withPrefix("") {
-			if !yield(&Tombstone{key, idx}) {
-				return false
-			}
-		}
-	default:
-		for obj := range s.tx.objects(table, byID) {
-			if !yield(s.savedForm(obj)) {
-				return false
-			}
-		}
-	}
-	return true
-}
-
-// savedForm returns an object of a table in the form for a snapshot.
-func (s *Snapshot) savedForm(obj any) any {
-	switch o := obj.(type) {
-	case *scope:
-		return &ScopeIndex{o.Key, o.Index}
-	case *wire.PreparedQuery:
-		return withSecret(s.tx, o)
-	case *ConsulObject:
-		return withConsulsIndex(s.tx, o)
-	}
-	return obj
 }
 
 // withSecret returns q with the secret of its token in place of the accessor ID. Consul knows only that form. A
 // snapshot contains the secrets of all tokens anyway.
-func withSecret(tx *revision, q *wire.PreparedQuery) *wire.PreparedQuery {
+func withSecret(tx *memdb.Txn, q *wire.PreparedQuery) *wire.PreparedQuery {
 	t := tableTokens.get(tx, byID, fold(q.TokenAccessor))
 	if t == nil {
 		return q
@@ -156,7 +144,9 @@ func (s *Snapshot) Services() iter.Seq[*Instance] { return tableServices.list(s.
 func (s *Snapshot) Checks() iter.Seq[*wire.HealthCheck] { return tableChecks.list(s.tx, byID) }
 
 // Entries returns all entries of the key-value store.
-func (s *Snapshot) Entries() iter.Seq[*wire.DirEntry] { return s.tx.keys.entries.valuesWithPrefix("") }
+func (s *Snapshot) Entries() iter.Seq[*wire.DirEntry] {
+	return keysIn(s.tx).entries.valuesWithPrefix("")
+}
 
 // Sessions returns all sessions.
 func (s *Snapshot) Sessions() iter.Seq[*wire.Session] { return tableSessions.list(s.tx, byID) }
@@ -181,20 +171,19 @@ type Restore struct {
 	// Check, if set, is called regularly while Commit adds objects. Its error ends Commit.
 	Check func() error
 
-	tx        *revision
-	store     *Store
-	lastIndex uint64 // the index of the last change in the whole snapshot, from the ScopeIndex without a name
+	tx         *memdb.Txn
+	keys       *keyTree      // the restored KV entries, which Commit writes
+	tombstones tombstoneTree // likewise
+	lastIndex  uint64        // the index of the last change in the whole snapshot, from the ScopeIndex without a name
 }
 
 // Restore begins to fill s, which must not have watchers yet. The caller ends the restore with Commit or Abort.
 func (s *Store) Restore() *Restore {
-	tx := s.beginDraft()
-	tx.draft.silent = true
-	return &Restore{tx: tx, store: s}
+	return &Restore{tx: s.db.Txn(true), keys: noKeys.writable()}
 }
 
 // Abort discards everything that was restored. After Commit it does nothing.
-func (r *Restore) Abort() { r.store.abortDraft(r.tx) }
+func (r *Restore) Abort() { r.tx.Abort() }
 
 // Put restores an object. The store takes ownership of it.
 func (r *Restore) Put(obj any) error {
@@ -215,13 +204,13 @@ func (r *Restore) Put(obj any) error {
 		if o.Key == "" {
 			return errors.New("an entry without a key")
 		}
-		r.tx.writableKeys().put(o)
+		r.keys.put(o)
 		return nil
 	case *Tombstone:
 		if o.Name == "" {
 			return errors.New("a tombstone without a key")
 		}
-		r.tx.writableKeys().tombstones.put(o.Name, o.Index)
+		r.tombstones.put(o.Name, o.Index)
 		return nil
 	case *wire.Session:
 		return tableSessions.restoreIf(r, o, o.ID != "", "a session without an ID")
@@ -265,10 +254,7 @@ func (r *Restore) Put(obj any) error {
 	return fmt.Errorf("the store has no table for a %T", obj)
 }
 
-func (t table[T]) restore(r *Restore, obj *T) error {
-	r.tx.insert(string(t), obj)
-	return nil
-}
+func (t table[T]) restore(r *Restore, obj *T) error { return r.tx.Insert(string(t), obj) }
 
 // restoreIf restores an object if it is valid. Otherwise it returns errorText as an error.
 func (t table[T]) restoreIf(r *Restore, obj *T, valid bool, errorText string) error {
@@ -290,7 +276,7 @@ func (r *Restore) Commit() error {
 		if tableNodes.get(r.tx, byID, fold(c.Node)) == nil {
 			return ErrMissingNode
 		}
-		if c.ServiceID != "" && tableServices.get(r.tx, byID, fold(c.Node), fold(c.ServiceID)) == nil {
+		if c.ServiceID != "" && tableServices.get(r.tx, byPrefix, fold(c.Node), fold(c.ServiceID)) == nil {
 			return wire.ErrMissingService
 		}
 	}
@@ -302,7 +288,10 @@ func (r *Restore) Commit() error {
 	if err := r.fillScopes(); err != nil {
 		return err
 	}
-	r.store.commitDraft(r.tx)
+	if err := errors.Join(tableKVS.restore(r, r.keys), tableTombstones.restore(r, new(r.tombstones))); err != nil {
+		return err
+	}
+	r.tx.Commit()
 	return nil
 }
 

@@ -18,10 +18,6 @@
 // The names of nodes and services are compared without regard to case, and so are the IDs of services, checks and
 // sessions. Log entries of format 1 follow other rules, which are all in format1.go.
 //
-// The store is built in layers. A tree (tree.go) is an ordered map with copy-on-write. A revision (revision.go) is the whole content
-// between two writes: a tree for each index of each table (schema.go), and the trees of the key-value store (keytree.go). Reads and
-// writes use a revision through the typed tables of table.go.
-//
 // These terms are used in all files of the package:
 //
 //   - A scope is a part of the store that has its own Raft index for blocking queries, such as a table, a node or a service. To
@@ -31,22 +27,22 @@
 //   - To fold a name is to convert it to lower case.
 //   - A takeover replaces the servers of a Consul cluster by Lictor's. Until an operator finishes the takeover, the cluster may
 //     roll back to Consul (see MayRollBack).
-//   - In code, idx is a Raft index. The argument index of a lookup names an index of a table, such as byID. tx is the revision
-//     that a read or a write uses. cur is the object that is stored before a write, or nil.
+//   - In code, idx is a Raft index. The argument index of a lookup names an index of go-memdb, such as byID. cur is the object
+//     that is stored before a write, or nil.
 package state
 
 import (
 	"math/rand/v2"
 	"sync"
-	"sync/atomic"
 	"time"
+
+	"github.com/hashicorp/go-memdb"
 )
 
 // Store is the state store. Any goroutine may read; only one may write.
 type Store struct {
 	id        uint64
-	current   atomic.Pointer[revision]
-	writing   sync.Mutex // held from the beginning of a write or a restore to its end
+	db        *memdb.MemDB
 	waiters   *waiters
 	abandoned chan struct{} // closed when a restore has replaced this store
 	abandon   sync.Once
@@ -60,9 +56,15 @@ type Store struct {
 
 // New returns an empty store.
 func New() *Store {
-	s := &Store{id: rand.Uint64(), waiters: newWaiters(), abandoned: make(chan struct{}), delays: new(lockDelays)}
-	s.current.Store(emptyRevision())
-	return s
+	tables := schema()
+	db, err := memdb.NewMemDB(tables)
+	if err != nil {
+		panic("state: the schema is wrong: " + err.Error())
+	}
+	return &Store{
+		id: rand.Uint64(), db: db, waiters: newWaiters(tables), abandoned: make(chan struct{}),
+		delays: new(lockDelays),
+	}
 }
 
 // Successor returns an empty store that can replace s after a restore. It shares the lock

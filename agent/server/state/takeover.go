@@ -3,6 +3,8 @@ package state
 import (
 	"slices"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -18,15 +20,15 @@ func (s *Store) MayRollBack() bool { return mayRollBack(s.read(nil)) }
 // MayRollBack is like Store.MayRollBack.
 func (s *Snapshot) MayRollBack() bool { return mayRollBack(s.tx) }
 
-func mayRollBack(tx *revision) bool {
+func mayRollBack(tx *memdb.Txn) bool {
 	return metadata(tx, nil, FinishedKey) == nil && createdByConsul(tx)
 }
 
 // createdByConsul reports whether the state has data that only a Consul leader writes: a federation state (from release
 // 1.8 on) or a CA configuration. Consul 1.7 without a CA can be recognized only by the metadata with which it registers
 // its servers.
-func createdByConsul(tx *revision) bool {
-	if tableConsul.get(tx, byID, string(KindFederation)) != nil || tableConsul.get(tx, byID, string(KindCAConfig)) != nil {
+func createdByConsul(tx *memdb.Txn) bool {
+	if tableConsul.get(tx, byPrefix, string(KindFederation)) != nil || tableConsul.get(tx, byPrefix, string(KindCAConfig)) != nil {
 		return true
 	}
 	// Only Lictor writes tableCARoots, and not while the cluster may roll back to Consul. So a certificate there rules out a takeover,
@@ -51,7 +53,7 @@ func RegisteredByOldConsul(services []*wire.NodeService) bool {
 func lacksReadReplicaMeta(server *wire.NodeService) bool { return server.Meta[ReadReplicaMeta] == "" }
 
 // consulServices returns all instances with the name "consul".
-func consulServices(tx *revision) (instances []*wire.NodeService) {
+func consulServices(tx *memdb.Txn) (instances []*wire.NodeService) {
 	for i := range tableServices.list(tx, byName, wire.ConsulService) {
 		instances = append(instances, i.Service)
 	}
@@ -101,7 +103,7 @@ func oldestServer(services []*wire.NodeService) *wire.NodeService {
 // FromBefore reports whether the cluster may roll back to a release of Consul that is older than release, such as "1.10".
 func (s *Store) FromBefore(release string) bool { return fromBefore(s.read(nil), release) }
 
-func fromBefore(tx *revision, release string) bool {
+func fromBefore(tx *memdb.Txn, release string) bool {
 	oldest := oldestServer(consulServices(tx))
 	return oldest != nil && version.Compare(releaseOf(oldest), release) < 0 && mayRollBack(tx)
 }

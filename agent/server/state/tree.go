@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 )
 
-// tree is a map whose keys are ordered: a B+ tree with copy-on-write. All data of the store is in such trees. The zero value is
-// an empty tree.
+// tree is a map whose keys are ordered: a B+ tree with copy-on-write. It holds the KV entries and their tombstones. The zero
+// value is an empty tree.
 //
 // Any number of goroutines may read a tree that nobody changes. A write changes a fork, which shares its unchanged nodes with the
 // original.
@@ -243,10 +243,10 @@ func (t *tree[V]) putBelow(n *treeNode[V], key string, value V) (old V) {
 	return old
 }
 
-// inserted is like slices.Insert, but does not double the capacity: most nodes never change again after their write.
+// inserted is like slices.Insert, but adds room for only a few more elements: most nodes never change again after their write.
 func inserted[E any](s []E, i int, e E) []E {
 	if len(s) == cap(s) {
-		return slices.Concat(s[:i], []E{e}, s[i:])
+		s = append(make([]E, 0, len(s)+4), s...)
 	}
 	return slices.Insert(s, i, e)
 }

@@ -27,7 +27,7 @@ func (w *Write) commitOps(idx uint64, ops []*wire.TxnOp) ([]*wire.TxnResult, []*
 // the tables that a transaction can read.
 func (s *Store) TxnRO(ops []*wire.TxnOp) (uint64, []*wire.TxnResult, []*wire.TxnError) {
 	w := s.beginWith(s.read(nil))
-	idx := lastIndex(w.tx, nil, scopeKVS, scopeTombstones, scopeNodes, scopeServices, scopeChecks)
+	idx := lastIndex(w.Txn, nil, scopeKVS, scopeTombstones, scopeNodes, scopeServices, scopeChecks)
 	results, errs := runOps(0, ops, w.runReadOp)
 	return idx, results, errs
 }
@@ -51,7 +51,7 @@ func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 	case op.KV != nil && op.KV.Verb == wire.KVDelete:
 		return w.entry(op.KV.DirEnt.Key) == nil
 	case op.KV != nil && op.KV.Verb == wire.KVDeleteTree:
-		return w.tx.keys.entriesBelow(op.KV.DirEnt.Key).count == 0
+		return w.keys().entriesBelow(op.KV.DirEnt.Key).count == 0
 	case op.Node != nil && op.Node.Verb == wire.VerbDelete:
 		return w.nodeOf(&op.Node.Node) == nil
 	case op.Service != nil && op.Service.Verb == wire.VerbDelete:
@@ -208,7 +208,7 @@ func (w *Write) kvRead(op *wire.TxnKVOp) ([]*wire.TxnResult, error) {
 	switch op.Verb {
 	case wire.KVGetTree:
 		results := []*wire.TxnResult{}
-		for e := range w.tx.keys.entries.valuesWithPrefix(e.Key) {
+		for e := range w.keys().entries.valuesWithPrefix(e.Key) {
 			results = append(results, &wire.TxnResult{KV: e})
 		}
 		return results, nil

@@ -2,10 +2,11 @@ package state
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/armon/go-radix"
@@ -20,11 +21,12 @@ type WatchSet = *watchSet
 
 // watchSet has two kinds of watches.
 //
-// An object that exists has an exact watch: the signal of its row fires when the object changes.
+// An object that exists has an exact watch: go-memdb closes the object's channel when the object changes.
 //
-// A missing object or a prefix has no signal of its own. The signal of its index fires when any key is added, so it only
-// tells whether something may have changed since the read. To be woken by relevant changes alone, the reader registers with
-// the store's waiters. All readers of KV entries do the same, because a keyTree has one signal for all its entries.
+// A missing object or a prefix has no channel of its own. go-memdb returns the channel of the nearest node of its radix
+// tree, which changes of neighboring objects close too. That channel only tells whether something may have changed
+// since the read. To be woken by relevant changes alone, the reader registers with the store's waiters. All readers of
+// KV entries do the same, because a keyTree has one channel for all its entries.
 type watchSet struct {
 	exact    memdb.WatchSet // channels that only a relevant change closes
 	byPath   []pathWatch
@@ -56,29 +58,6 @@ func isClosed(ch <-chan struct{}) bool {
 	}
 }
 
-// signal closes a channel when some data changes. The channel is made for the first reader that asks, because most data has none.
-type signal struct{ ch atomic.Pointer[chan struct{}] }
-
-// fired is the channel of all signals that have fired.
-var fired = func() *chan struct{} {
-	ch := make(chan struct{})
-	close(ch)
-	return &ch
-}()
-
-func (s *signal) channel() <-chan struct{} {
-	if s.ch.Load() == nil {
-		s.ch.CompareAndSwap(nil, new(make(chan struct{})))
-	}
-	return *s.ch.Load()
-}
-
-func (s *signal) fire() {
-	if ch := s.ch.Swap(fired); ch != nil && ch != fired {
-		close(*ch)
-	}
-}
-
 // NewWatchSet returns an empty set.
 func NewWatchSet() WatchSet { return &watchSet{exact: memdb.NewWatchSet()} }
 
@@ -97,34 +76,18 @@ func (w *watchSet) AddAll(other WatchSet) {
 	}
 }
 
-// addRow adds an object that exists.
-func (w *watchSet) addRow(r *row) {
+// addPath adds an object that does not exist, or a prefix if index ends in "_prefix". nearby is the
+// channel that go-memdb gives for it.
+func (w *watchSet) addPath(nearby <-chan struct{}, table, index string, args []any) {
 	if w != nil {
-		w.exact.Add(r.changed.channel())
+		w.byPath = append(w.byPath, pathWatch{registry: w.registry, path: w.registry.pathOf(table, index, args), nearby: nearby})
 	}
 }
 
-// addMissing adds a key that an index does not have.
-func (w *watchSet) addMissing(tx *revision, x *indexSchema, k string) {
-	if w != nil {
-		w.addPath(waitPath(x, k), tx.indexes[x.position].grown, nil)
-	}
-}
-
-// addPrefix adds the keys with a prefix that an index does not have.
-func (w *watchSet) addPrefix(tx *revision, x *indexSchema, prefix string) {
-	switch {
-	case w == nil:
-	case prefix == "":
-		w.exact.Add(tx.indexes[x.position].grown.channel())
-	default:
-		w.addPath(keyPrefix(x.table, x.name, prefix), tx.indexes[x.position].grown, nil)
-	}
-}
-
-// addPath adds a pathWatch.
-func (w *watchSet) addPath(path string, nearby *signal, sameResult func() bool) {
-	w.byPath = append(w.byPath, pathWatch{registry: w.registry, path: path, nearby: nearby.channel(), sameResult: sameResult})
+// addKeyPath adds a key or a prefix of the key-value store. A write to any key closes anyChange, so the function sameResult
+// must tell whether the reader's result has changed.
+func (w *watchSet) addKeyPath(path string, anyChange <-chan struct{}, sameResult func() bool) {
+	w.byPath = append(w.byPath, pathWatch{registry: w.registry, path: path, nearby: anyChange, sameResult: sameResult})
 }
 
 // Channels returns the channels of all watches. At least one is closed when the watched data may have changed since it was read.
@@ -203,6 +166,8 @@ func (w *watchSet) register() (all memdb.WatchSet, unregister func()) {
 // waiters is the registry of readers that wait for objects without a channel, or for prefixes. It has entries only for
 // paths on which a reader is waiting.
 type waiters struct {
+	tables map[string]*memdb.TableSchema
+
 	mu     sync.Mutex  // guards the field below
 	byPath *radix.Tree // of *waiter
 }
@@ -213,17 +178,32 @@ type waiter struct {
 	readers int // guarded by waiters.mu
 }
 
-func newWaiters() *waiters { return &waiters{byPath: radix.New()} }
+func newWaiters(s *memdb.DBSchema) *waiters { return &waiters{tables: s.Tables, byPath: radix.New()} }
 
 // waitPath returns the path of an object: the key under which readers wait for it in waiters.byPath. It consists of the table, the
 // index and the object's key k in that index. It is never the beginning of another object's path.
-func waitPath(x *indexSchema, k string) string { return key(x.table, x.name, k) }
+func waitPath(table, index string, k []byte) string { return string(key(table, index, string(k))) }
 
 // keyPath returns the path of an entry of the key-value store.
-func keyPath(k string) string { return key(scopeKVS, "entry", k) }
+func keyPath(k string) string { return string(key(scopeKVS, "entry", k)) }
 
 // prefixPath returns the beginning of the paths of all entries whose keys have a prefix.
-func prefixPath(prefix string) string { return keyPrefix(scopeKVS, "entry", prefix) }
+func prefixPath(prefix string) string { return strings.TrimSuffix(keyPath(prefix), endOfPart) }
+
+// pathOf returns the path of an object that does not exist. For a prefix, it returns the beginning of
+// the paths of all objects that have it.
+func (w *waiters) pathOf(table, index string, args []any) string {
+	index, isPrefix := strings.CutSuffix(index, "_prefix")
+	k, err := w.tables[table].Indexes[index].Indexer.FromArgs(args...)
+	if err != nil {
+		panic(fmt.Sprintf("state: wait for %s by %s: %v", table, index, err)) // the lookup succeeded with the same arguments
+	}
+	path := waitPath(table, index, k)
+	if isPrefix {
+		return strings.TrimSuffix(path, endOfPart)
+	}
+	return path
+}
 
 func (w *waiters) register(path string) *waiter {
 	w.mu.Lock()
@@ -242,19 +222,27 @@ func (w *waiters) unregister(path string, shared *waiter) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	shared.readers--
-	if current, _ := w.byPath.Get(path); shared.readers == 0 && current == shared { // wakeLocked may have removed the waiter already
+	if current, _ := w.byPath.Get(path); shared.readers == 0 && current == shared { // wake may have removed the waiter already
 		w.byPath.Delete(path)
 	}
 }
 
-// wakeAdded wakes the readers that wait for one of these keys, or for a prefix of it.
-func (w *waiters) wakeAdded(added []addedKey) {
+// wake wakes the readers that wait for obj, or for a prefix of its key in one of the indexes of the table.
+func (w *waiters) wake(table string, obj any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, a := range added {
-		if a.index.unique && w.byPath.Len() > 0 { // only unique indexes have waiters
-			w.wakeLocked(waitPath(a.index, a.key))
+	if w.byPath.Len() == 0 {
+		return
+	}
+	for name, index := range w.tables[table].Indexes {
+		if !index.Unique { // only unique indexes have waiters
+			continue
 		}
+		ok, k, err := index.Indexer.(memdb.SingleIndexer).FromObject(obj)
+		if !ok || err != nil {
+			continue
+		}
+		w.wakeLocked(waitPath(table, name, k))
 	}
 }
 

@@ -2,6 +2,9 @@ package state
 
 import (
 	"errors"
+	"fmt"
+
+	"github.com/hashicorp/go-memdb"
 
 	"lictor/rpc/wire"
 )
@@ -56,76 +59,52 @@ const SecurePlanScope = "secure-plan"
 // another Write is open. An operation that returns an error or false has changed nothing,
 // and the Write can still be used.
 type Write struct {
-	tx      *revision
+	*memdb.Txn
 	store   *Store
 	touched map[string]uint64 // new indexes of scopes, for Commit to write; 0 deletes the scope
 	delays  []func()          // start and end lock delays; Commit calls them in order
+	changes []change          // the objects whose watchers Commit wakes
 	rules   rules             // format2, or format1 for a log entry of the old format
 
-	changes        []change         // the objects that were written or deleted, for MetadataChanges
-	changedEntries []*wire.DirEntry // the KV entries that were written or deleted
+	changedKeys       *keyTree         // this write's copy of the key-value store, or nil until it changes a key
+	changedEntries    []*wire.DirEntry // the KV entries that were written or deleted
+	changedTombstones *tombstoneTree   // like changedKeys
 }
 
-// change is an object that was written or deleted.
+// change is an object that was written, replaced or deleted.
 type change struct {
 	table string
 	obj   any
 }
 
 // Begin starts a write. The caller ends it with Commit or Abort.
-func (s *Store) Begin() *Write { return s.beginWith(s.beginDraft()) }
+func (s *Store) Begin() *Write { return s.beginWith(s.db.Txn(true)) }
 
-// beginWith is like Begin, on a given revision. If tx is committed, the Write is read-only, and needs neither Commit nor Abort.
-func (s *Store) beginWith(tx *revision) *Write {
-	w := &Write{tx: tx, store: s, touched: map[string]uint64{}}
+// beginWith is like Begin, with a given transaction. If tx is read-only, so is the Write, and it needs neither Commit nor Abort.
+func (s *Store) beginWith(tx *memdb.Txn) *Write {
+	w := &Write{Txn: tx, store: s, touched: map[string]uint64{}}
 	w.rules = format2{w}
 	return w
-}
-
-// beginDraft returns a draft of the next revision. It blocks while there is another draft.
-func (s *Store) beginDraft() *revision {
-	s.writing.Lock()
-	return s.current.Load().newDraft()
-}
-
-// commitDraft makes tx the current revision, and wakes the readers of the objects that it has changed.
-func (s *Store) commitDraft(tx *revision) {
-	changes := tx.draft
-	tx.draft = nil
-	s.current.Store(tx)
-	s.writing.Unlock()
-	for _, changed := range changes.signals {
-		changed.fire()
-	}
-	s.waiters.wakeAdded(changes.added)
-}
-
-// abortDraft discards tx, unless it is committed or discarded already.
-func (s *Store) abortDraft(tx *revision) {
-	if tx.draft != nil {
-		tx.draft = nil
-		s.writing.Unlock()
-	}
 }
 
 // Commit makes the operations visible, and wakes the readers that watch what they changed.
 func (w *Write) Commit() {
 	for k, idx := range w.touched {
 		if idx > 0 {
-			w.tx.insert(string(tableIndex), &scope{Key: k, Index: idx})
-		} else if old := tableIndex.get(w.tx, byID, k); old != nil {
-			w.tx.remove(string(tableIndex), old)
+			tableIndex.insert(w, &scope{Key: k, Index: idx})
+		} else if old := tableIndex.get(w.Txn, byID, k); old != nil {
+			tableIndex.remove(w, old)
 		}
 	}
 	for _, change := range w.delays {
 		change()
 	}
-	w.store.commitDraft(w.tx)
+	w.Txn.Commit()
+	for _, c := range w.changes {
+		w.store.waiters.wake(c.table, c.obj)
+	}
 	w.store.waiters.wakeKeys(w.changedEntries)
 }
-
-// Abort discards the operations. After Commit it does nothing.
-func (w *Write) Abort() { w.store.abortDraft(w.tx) }
 
 // Write runs op as a transaction of its own, and commits it unless op returns an error.
 func (s *Store) Write(op func(*Write) error) error {
@@ -138,13 +117,18 @@ func (s *Store) Write(op func(*Write) error) error {
 	return nil
 }
 
+// insert and remove can only fail if the schema is wrong.
 func (w *Write) insert(table string, obj any) {
-	w.tx.insert(table, obj)
+	if err := w.Insert(table, obj); err != nil {
+		panic(fmt.Sprintf("state: insert into %s: %v", table, err))
+	}
 	w.changes = append(w.changes, change{table, obj})
 }
 
 func (w *Write) remove(table string, obj any) {
-	w.tx.remove(table, obj)
+	if err := w.Delete(table, obj); err != nil {
+		panic(fmt.Sprintf("state: delete from %s: %v", table, err))
+	}
 	w.changes = append(w.changes, change{table, obj})
 }
 
@@ -161,24 +145,24 @@ func (w *Write) deleteScopes(scopes ...string) {
 		// If this write has also created the scope, Commit finds nothing to delete, and would wake nobody. But a reader may have seen the
 		// scope on another server, which applied the creation and the deletion separately. So record a change for every touched scope.
 		if w.touched[k] > 0 {
-			w.tx.recordAddition(schema.index(string(tableIndex), byID), k)
+			w.changes = append(w.changes, change{string(tableIndex), &scope{Key: k}})
 		}
 		w.touched[k] = 0
 	}
 }
 
-// read returns the current revision. If ws is not nil, read ties it to this store: ws fires when the store is abandoned, and
+// read starts a read-only transaction. If ws is not nil, read ties it to this store: ws fires when the store is abandoned, and
 // registers its watches of paths with the store's waiters.
-func (s *Store) read(ws WatchSet) *revision {
+func (s *Store) read(ws WatchSet) *memdb.Txn {
 	if ws != nil {
 		ws.Add(s.abandoned)
 		ws.registry = s.waiters
 	}
-	return s.current.Load()
+	return s.db.Txn(false)
 }
 
 // lastIndex returns the highest index of the scopes, and adds them to ws.
-func lastIndex(tx *revision, ws WatchSet, scopes ...string) (idx uint64) {
+func lastIndex(tx *memdb.Txn, ws WatchSet, scopes ...string) (idx uint64) {
 	for _, k := range scopes {
 		if sc := tableIndex.watch(tx, ws, byID, k); sc != nil {
 			idx = max(idx, sc.Index)
@@ -189,7 +173,7 @@ func lastIndex(tx *revision, ws WatchSet, scopes ...string) (idx uint64) {
 
 // scopeAndIndex returns a scope and its index, and adds the scope to ws. If the scope does not exist, it returns nil and the
 // index of deletionScope. deletionScope is not added to ws: only the creation of the missing scope changes the answer.
-func scopeAndIndex(tx *revision, ws WatchSet, scopeKey, deletionScope string) (*scope, uint64) {
+func scopeAndIndex(tx *memdb.Txn, ws WatchSet, scopeKey, deletionScope string) (*scope, uint64) {
 	if sc := tableIndex.watch(tx, ws, byID, scopeKey); sc != nil {
 		return sc, sc.Index
 	}
