@@ -123,7 +123,8 @@ func (m *Memory) advanceLocked() *totals {
 	return m.current
 }
 
-// Summary returns the metrics of the last complete interval, or those of the first interval while it lasts.
+// Summary returns the metrics of the last complete interval, or those of the first interval while it lasts. The caller must not change
+// their labels.
 func (m *Memory) Summary() metrics.MetricsSummary {
 	m.mu.Lock()
 	present := m.advanceLocked()
@@ -165,7 +166,9 @@ func (t *totals) summary() metrics.MetricsSummary {
 
 func sortedByID[V any](byID map[string]*series, convert func(s *series, id string) V) []V {
 	values := make([]V, 0, len(byID))
-	for _, id := range slices.Sorted(maps.Keys(byID)) {
+	ids := slices.AppendSeq(make([]string, 0, len(byID)), maps.Keys(byID))
+	slices.Sort(ids)
+	for _, id := range ids {
 		values = append(values, convert(byID[id], id))
 	}
 	return values
@@ -185,7 +188,13 @@ func (s *series) asSampled(id string) metrics.SampledValue {
 	return metrics.SampledValue{Name: s.name, Hash: id, AggregateSample: &sums, Mean: sums.Mean(), Stddev: stddev, DisplayLabels: s.labelsByName()}
 }
 
+// noLabels is never changed.
+var noLabels = map[string]string{}
+
 func (s *series) labelsByName() map[string]string {
+	if len(s.labels) == 0 {
+		return noLabels
+	}
 	byName := make(map[string]string, len(s.labels))
 	for _, label := range s.labels {
 		byName[label.Name] = label.Value

@@ -20,7 +20,7 @@ import (
 // summary, even an empty one, allocates for each value, and needs several times as long for a scrape.
 type Prometheus struct {
 	retention time.Duration
-	process   prometheus.Gatherer // the metrics go_* and process_*
+	library   prometheus.Gatherer // the metrics go_*, and on some systems process_*
 
 	mu       sync.Mutex // guards the fields below
 	families map[string]*family
@@ -46,9 +46,9 @@ type promSeries struct {
 var promTypes = [...]string{counter: "counter", gauge: "gauge", sample: "summary"}
 
 func newPrometheus(retention time.Duration) *Prometheus {
-	process := prometheus.NewRegistry()
-	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return &Prometheus{retention: retention, process: process, families: map[string]*family{}}
+	library := prometheus.NewRegistry()
+	library.MustRegister(append(processCollectors(), collectors.NewGoCollector())...)
+	return &Prometheus{retention: retention, library: library, families: map[string]*family{}}
 }
 
 // define adds a series that exists from the first scrape on.
@@ -57,6 +57,15 @@ func (p *Prometheus) define(k kind, key []string, labels []metrics.Label, help s
 	defer p.mu.Unlock()
 	f, s := p.findOrAddLocked(k, key, labels)
 	f.help, s.predefined = help, true
+}
+
+// set gives a counter or a gauge without labels its whole value.
+func (p *Prometheus) set(k kind, name, help string, v float64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if f, s := p.findOrAddLocked(k, []string{name}, nil); s != nil {
+		f.help, s.predefined, s.value = help, true, v
+	}
 }
 
 // record adds a value. It drops the value if the name belongs to another kind of metric, or if a counter would go down.
@@ -144,7 +153,8 @@ var labelEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
 // Scrape returns all metrics in the text format of Prometheus. With an error, some metrics of the process are missing.
 func (p *Prometheus) Scrape() ([]byte, error) {
-	families, err := p.process.Gather()
+	readProcess(p.set)
+	families, err := p.library.Gather()
 	text := bytes.NewBuffer(p.text(time.Now()))
 	for _, f := range families {
 		_, formatErr := expfmt.MetricFamilyToText(text, f)
@@ -155,13 +165,13 @@ func (p *Prometheus) Scrape() ([]byte, error) {
 
 // text returns the series of the sink. It removes those that have had no value for the retention time.
 func (p *Prometheus) text(now time.Time) []byte {
-	const roomForProcess = 12 << 10
+	const roomForLibrary = 8 << 10
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.sorted == nil {
 		p.sorted = slices.SortedFunc(maps.Values(p.families), func(a, b *family) int { return strings.Compare(a.name, b.name) })
 	}
-	b := make([]byte, 0, p.lastSize+roomForProcess)
+	b := make([]byte, 0, p.lastSize+roomForLibrary)
 	var labelSets []string
 	for _, f := range p.sorted {
 		labelSets = labelSets[:0]

@@ -121,8 +121,7 @@ func (a *API) Metrics(w http.ResponseWriter, r *handler.Request) error {
 		r.WriteDocument(w, "text/plain; version=0.0.4; charset=utf-8", text)
 		return nil
 	}
-	const usualSize = 16 << 10
-	return r.WriteEncoded(w, http.StatusOK, appendSummary(make([]byte, 0, usualSize), a.Summaries.Summary()))
+	return r.WriteEncoded(w, http.StatusOK, appendSummary(nil, a.Summaries.Summary()))
 }
 
 // MetricsStream serves GET /v1/agent/metrics/stream.

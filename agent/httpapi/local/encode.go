@@ -2,6 +2,7 @@ package local
 
 import (
 	"encoding/json/jsontext"
+	"slices"
 	"strconv"
 
 	"github.com/hashicorp/consul/api"
@@ -44,6 +45,8 @@ func appendServiceAddress(b []byte, a api.ServiceAddress) []byte {
 
 // appendSummary appends a summary of the agent's metrics, which has no precision gauges and no points.
 func appendSummary(b []byte, s metrics.MetricsSummary) []byte {
+	const usualGauge, usualSampled = 96, 192 // bytes
+	b = slices.Grow(b, usualGauge*len(s.Gauges)+usualSampled*(len(s.Counters)+len(s.Samples)))
 	b = apijson.AppendField(b, `{"Timestamp":`, s.Timestamp)
 	b = apijson.AppendList(append(b, `,"Gauges":`...), s.Gauges, appendGauge)
 	b = apijson.AppendList(append(b, `,"PrecisionGauges":[],"Points":[],"Counters":`...), s.Counters, appendSampled)
