@@ -145,13 +145,18 @@ func (p *Pool) Send(ctx context.Context, t Target, req Request) (err error) {
 	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(socket.PastDeadline) })
 	cs.seq++
 	afterReply := func() {}
-	err = exchange(cs.w, cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.Reply, func(size int64) error {
-		done, err := p.awaitTurn(ctx, size)
-		if err == nil {
-			afterReply = done
+	if err = writeRequest(cs.w, cs, method, cs.seq, req.id, req.argsFor(t)); err == nil {
+		if req.IsBlocking() {
+			cs.awaitInput()
 		}
-		return err
-	})
+		err = readResponse(cs.w, method, cs.seq, req.id, p.cfg.ReplyBytes, req.Reply, func(size int64) error {
+			done, err := p.awaitTurn(ctx, size)
+			if err == nil {
+				afterReply = done
+			}
+			return err
+		})
+	}
 	afterReply()
 	// If ctx ended just as the answer arrived, stop returns false. The AfterFunc may then still set its deadline, which would
 	// break the next call on this stream. A server closes the stream after a call of an unknown method, and if it has no room for it.
@@ -192,20 +197,28 @@ func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, always
 	return ctx.Err()
 }
 
-// exchange writes a request to conn, header and body in one write, and reads the response. The response body may have at most
-// limit bytes. It is decoded into reply, unless reply is nil. id may be nil. Before it receives a large reply to a read,
-// exchange calls awaitTurn, unless that is nil.
-func exchange(
-	w *codec.Codec, conn io.Writer, method string, seq uint64, id *rpc.WriteID, args any, limit int, reply any, awaitTurn func(size int64) error,
-) error {
+// exchange makes a call that bypasses the pool. id may be nil.
+func exchange(w *codec.Codec, conn io.Writer, method string, seq uint64, id *rpc.WriteID, args, reply any) error {
+	if err := writeRequest(w, conn, method, seq, id, args); err != nil {
+		return err
+	}
+	return readResponse(w, method, seq, id, maxSingleReply, reply, nil)
+}
+
+// writeRequest writes a request to conn, header and body in one write. id may be nil.
+func writeRequest(w *codec.Codec, conn io.Writer, method string, seq uint64, id *rpc.WriteID, args any) error {
 	request := codec.RequestHeader{Seq: seq}
 	request.ServiceMethod, request.WriteID = rpc.EncodeWriteID(method, id)
 	if err := w.Compose(&request, args); err != nil {
 		return rpc.MarkNotSent(rpc.MarkUnfit(err))
 	}
-	if _, err := conn.Write(w.Message()); err != nil {
-		return err
-	}
+	_, err := conn.Write(w.Message())
+	return err
+}
+
+// readResponse reads the response to a request. Its body may have at most limit bytes. It is decoded into reply, unless reply is nil.
+// Before it receives a large reply to a read, readResponse calls awaitTurn, unless that is nil.
+func readResponse(w *codec.Codec, method string, seq uint64, id *rpc.WriteID, limit int, reply any, awaitTurn func(size int64) error) error {
 	var response codec.ResponseHeader
 	switch err := w.ReadHeader(codec.MaxResponseHeader, nil, &response); {
 	case codec.OverLimit(err): // the error text in a header can quote a large request
@@ -213,12 +226,12 @@ func exchange(
 	case err != nil:
 		return err
 	}
-	if response.Seq != request.Seq {
-		return fmt.Errorf("%w: an answer to request %d came for request %d", codec.ErrMalformed, response.Seq, request.Seq)
+	if response.Seq != seq {
+		return fmt.Errorf("%w: an answer to request %d came for request %d", codec.ErrMalformed, response.Seq, seq)
 	}
 	id.NoteStatus(response.WriteStatus)
 	if response.Size > uint64(limit) {
-		return replyTooLarge(request.ServiceMethod, limit)
+		return replyTooLarge(method, limit)
 	}
 	if awaitTurn != nil && response.Size >= codec.AnnouncedSize && wire.Methods[method].Repeatable {
 		if err := awaitTurn(int64(response.Size)); err != nil {
@@ -227,7 +240,7 @@ func exchange(
 	}
 	switch err := w.ReadReplyBody(limit, int(response.Size)); {
 	case codec.OverLimit(err):
-		return replyTooLarge(request.ServiceMethod, limit)
+		return replyTooLarge(method, limit)
 	case err != nil:
 		return err
 	case response.Error != "":
@@ -257,7 +270,7 @@ func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any
 	w := codec.Get(conn)
 	defer w.Release()
 	id := rpc.WriteIDOf(ctx, method)
-	err := exchange(w, conn, method, 1, id, args, maxSingleReply, reply, nil)
+	err := exchange(w, conn, method, 1, id, args, reply)
 	id.NoteAttempt(err)
 	return err
 }

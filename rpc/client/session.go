@@ -116,7 +116,7 @@ func (s *session) callOnce(ctx context.Context, method string, args, reply any) 
 		cs.SetDeadline(time.Time{})
 		defer context.AfterFunc(ctx, func() { cs.SetDeadline(socket.PastDeadline) })()
 		cs.seq++
-		err = exchange(cs.w, cs, method, cs.seq, nil, args, maxSingleReply, reply, nil)
+		err = exchange(cs.w, cs, method, cs.seq, nil, args, reply)
 	}
 	switch cause := s.endCause(); {
 	case err == nil, rpc.IsRemote(err):
@@ -175,6 +175,15 @@ func (cs *callStream) usable() bool {
 	cs.SetReadDeadline(socket.PastDeadline)
 	n, err := cs.Read(b[:])
 	return n == 0 && socket.IsTimeout(err)
+}
+
+// awaitInput returns when the server has sent data, or a read would fail. Thousands of blocking queries may wait here for minutes, so the
+// stream keeps neither its codec nor the buffer of yamux meanwhile.
+func (cs *callStream) awaitInput() {
+	cs.w.Release()
+	cs.Shrink()
+	cs.Read(nil) // yamux waits for data even if there is no room for any. The next read fails in the same way
+	cs.w = codec.Get(cs.Stream)
 }
 
 // wasRefused reports whether err means that the server has never accepted the stream, so that its call has not run. yamux resets a new

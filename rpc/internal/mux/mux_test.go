@@ -110,6 +110,35 @@ func TestDataBeforeTheEnd(t *testing.T) {
 	}
 }
 
+// What we rely on in yamux: a read without a buffer waits for data, and takes none of it.
+// Why: a blocking query waits in this way, so that it holds no buffer.
+func TestReadWithoutBufferWaits(t *testing.T) {
+	us, them := net.Pipe()
+	cfg := Config(hclog.NewNullLogger(), time.Minute)
+	client, _ := yamux.Client(us, cfg) // only a wrong configuration is an error
+	defer client.Close()
+	server, _ := yamux.Server(them, cfg)
+	defer server.Close()
+	stream, err := client.OpenStream()
+	if err != nil {
+		t.Fatal(err)
+	}
+	stream.SetReadDeadline(time.Unix(1, 0))
+	if _, err := stream.Read(nil); !errors.Is(err, yamux.ErrTimeout) {
+		t.Fatalf("without data: %v", err)
+	}
+	stream.SetReadDeadline(time.Time{})
+	peer, err := server.AcceptStream()
+	if err != nil {
+		t.Fatal(err)
+	}
+	go func() { io.WriteString(peer, "answer"); peer.Close() }()
+	_, err = stream.Read(nil)
+	if got, _ := io.ReadAll(stream); err != nil || string(got) != "answer" {
+		t.Errorf("%v, and then %q", err, got)
+	}
+}
+
 // failsDuringWrite is a connection whose peer opens a stream. Its next read times out when the acknowledgement is being written.
 type failsDuringWrite struct {
 	net.Conn
