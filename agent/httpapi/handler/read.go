@@ -18,6 +18,8 @@ import (
 //   - For a large answer or many callers, identical requests at the same time share one call (reads.Sharer).
 //   - Otherwise each request makes a call.
 //
+// A blocking query may wait for its call without a handler (parked.go).
+//
 // Callers who wait for the instances of a service get their answer from a view instead, if there is one. A view is this agent's
 // copy of the instances, which a stream from a server keeps up to date (data/view.go).
 
