@@ -262,7 +262,7 @@ func (e *API) listServices(
 
 // matchingServices lists the services whose instances match the filter of the request, with the tags of these instances.
 func matchingServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.DCSpecificRequest) (uint64, map[string][]string, error) {
-	matches, err := filter.Matcher[*wire.ServiceNode](req.Filter)
+	matches, fields, err := filter.MatcherWithFields[*wire.ServiceNode](req.Filter)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -273,6 +273,7 @@ func matchingServices(a *call.Asker, s *state.Store, ws state.WatchSet, req *wir
 		}
 		return ok
 	}
+	selection.ByNameAndTags = !slices.ContainsFunc(fields, func(f string) bool { return f != "ServiceName" && f != "ServiceTags" })
 	catalogIndex := s.CatalogIndex(ws)
 	idx, services := s.Services(ws, req.NodeMetaFilters, selection)
 	return max(idx, catalogIndex), services, err

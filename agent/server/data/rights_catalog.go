@@ -111,15 +111,16 @@ func countNamesAndTags(services map[string][]string) (n int) {
 
 // hasHiddenInstance reports whether the catalog has an instance that the caller may not read.
 func hasHiddenInstance(a *call.Asker, s *state.Store) bool {
-	if a.SeesAll(acl.Service, acl.Node) {
-		return false
-	}
-	for i := range s.AllInstances() {
-		if !a.May(acl.Node, i.Node, acl.Read) || !a.May(acl.Service, i.Service.Service, acl.Read) {
-			return true
+	readable := readableInstancesOf(a)
+	if readable.Service != nil {
+		_, all := s.Services(nil, nil, nil)
+		for name := range all {
+			if !readable.Service(name) {
+				return true
+			}
 		}
 	}
-	return false
+	return readable.Node != nil && s.HasInstanceOn(func(node string) bool { return !readable.Node(node) })
 }
 
 // hideOwners removes the owners of an address (the node or the services that have it) that the caller may not read. It always

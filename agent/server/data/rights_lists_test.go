@@ -48,6 +48,9 @@ func TestServicesAreThoseOfReadableInstances(t *testing.T) {
 		{`node "a"`, "a", "", services{}, false}, // "web" would reveal the metadata of the hidden node
 		{`node "other"`, "", "Node != c", services{"web": {"x"}, "db": {"y"}}, false},
 		{`node "b"`, "", "Node != c", services{"web": {"x"}}, true},
+		{`service "db"`, "", "x in ServiceTags", services{"web": {"x"}}, true},
+		{`node "a"`, "", "x in ServiceTags and Node == b", services{"web": {"x"}}, true},
+		{`node "other"`, "", "x in ServiceTags and Node == b", services{"web": {"x"}}, false},
 		{`service "db"`, "b", "Node != c", services{"web": {"x"}}, false},
 	} {
 		req := &wire.DCSpecificRequest{Filter: test.filter}

@@ -95,8 +95,16 @@ func (s *Store) Instances(service string) iter.Seq[*Instance] {
 	return tableServices.list(s.read(nil), byName, fold(service))
 }
 
-// AllInstances returns the instances of all services.
-func (s *Store) AllInstances() iter.Seq[*Instance] { return tableServices.list(s.read(nil), byID) }
+// HasInstanceOn reports whether there is an instance on a node for whose name selects returns true.
+func (s *Store) HasInstanceOn(selects func(node string) bool) bool {
+	tx := s.read(nil)
+	for n := range tableNodes.list(tx, byID) {
+		if selects(n.Node) && tableServices.get(tx, byPrefix, fold(n.Node)) != nil {
+			return true
+		}
+	}
+	return false
+}
 
 // AddressOwners returns the name of the node that has the address. If there is none, it
 // returns the names of the services that have the address, each once.
@@ -120,6 +128,8 @@ func (s *Store) AddressOwners(ws WatchSet, addr netip.Addr) (idx uint64, node st
 type InstanceFilter struct {
 	Service, Node func(name string) bool
 	Matches       func(*wire.ServiceNode) bool // must not keep its argument
+	// ByNameAndTags means that Matches reads only ServiceName and ServiceTags, so its result holds for all instances with the same.
+	ByNameAndTags bool
 }
 
 // Services returns the names of the services on nodes that have all pairs of nodeMeta. Each name has the tags of its instances,
@@ -191,6 +201,9 @@ type serviceList struct {
 	tags     map[string][]string
 }
 
+// noNode stands in for the node of an instance where nothing reads it.
+var noNode wire.Node
+
 // offer adds an instance if it is selected. It returns true if further instances with the same name and tags would change nothing.
 func (l *serviceList) offer(i *Instance) (settled bool) {
 	name := i.Service.Service
@@ -200,11 +213,16 @@ func (l *serviceList) offer(i *Instance) (settled bool) {
 	if l.filter.Node != nil && !l.filter.Node(i.Node) {
 		return false
 	}
-	if len(l.nodeMeta) > 0 || l.filter.Matches != nil {
-		node := nodeOf(l.tx, i)
-		l.argument = serviceNode(node, i.Service)
-		if !wire.HasMeta(node.Meta, l.nodeMeta) || l.filter.Matches != nil && !l.filter.Matches(&l.argument) {
-			return false
+	node := &noNode
+	if len(l.nodeMeta) > 0 || l.filter.Matches != nil && !l.filter.ByNameAndTags {
+		node = nodeOf(l.tx, i)
+	}
+	if !wire.HasMeta(node.Meta, l.nodeMeta) {
+		return false
+	}
+	if l.filter.Matches != nil {
+		if l.argument = serviceNode(node, i.Service); !l.filter.Matches(&l.argument) {
+			return l.filter.ByNameAndTags
 		}
 	}
 	tags, isListed := l.tags[name]

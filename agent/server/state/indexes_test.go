@@ -83,6 +83,14 @@ func catalogReads(meta map[string]string) []indexedRead {
 		}, func(s store) map[string][]string {
 			return scanServices(s, meta, func(i wire.CheckServiceNode) bool { return i.Service.Address == "" && i.Node.Meta["rack"] != "0" })
 		}),
+		newIndexedRead("services with a tag", func(s store, ws ws) (uint64, map[string][]string) {
+			hasTag := func(n *wire.ServiceNode) bool { return slices.Contains(n.ServiceTags, "a") }
+			return s.Services(ws, meta, &state.InstanceFilter{Node: isShown, Matches: hasTag, ByNameAndTags: true})
+		}, func(s store) map[string][]string {
+			return scanServices(s, meta, func(i wire.CheckServiceNode) bool {
+				return isShown(i.Node.Node) && slices.Contains(i.Service.Tags, "a")
+			})
+		}),
 		newIndexedRead("instances", func(s store, ws ws) (uint64, []string) { return instanceIDs(s.ServiceNodes(ws, "WEB", nil, meta)) },
 			func(s store) []string { return scanIDs(s, isWeb) }),
 		newIndexedRead("health", func(s store, ws ws) (uint64, []wire.CheckServiceNode) {
@@ -294,6 +302,11 @@ func TestSmallAnswersVisitLittle(t *testing.T) {
 	visits = 0
 	if _, found := s.Services(nil, map[string]string{"rack": "1", "serial": "11"}, counting); len(found) != 1 || visits != 1 {
 		t.Errorf("one node: %v after %d visits", found, visits)
+	}
+	visits = 0
+	counting.ByNameAndTags, counting.Matches = true, func(*wire.ServiceNode) bool { return false }
+	if _, found := s.Services(nil, nil, counting); len(found) != 0 || visits != 10 {
+		t.Errorf("a filter of tags: %v after %d visits", found, visits)
 	}
 	filter := &hiddenKeys{prefix: "app/3/key-3"}
 	if _, found := s.KVSListKeys(nil, "app/", "/", filter); len(found) != 10 || filter.asked > 20 {

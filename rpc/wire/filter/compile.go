@@ -12,6 +12,12 @@ import (
 // share a predicate.
 type predicate func(*evaluator) bool
 
+// compiled is a whole expression.
+type compiled struct {
+	test   predicate
+	fields []string // the fields of the element at which its selectors begin
+}
+
 // root says at which value a selector starts.
 type root int
 
@@ -26,13 +32,15 @@ const (
 type scope struct {
 	types     [rootCount]reflect.Type
 	variables map[string]root // of the surrounding "any" or "all" expression; nil if there is none
+	result    *compiled       // collects the fields
 }
 
-// compile returns the predicate for an expression, or an error if the expression does not fit the type of the elements.
-func compile(u typedText) (predicate, error) {
-	var s scope
+// compile compiles an expression. It returns an error if the expression does not fit the type of the elements.
+func compile(u typedText) (_ *compiled, err error) {
+	s := scope{result: new(compiled)}
 	s.types[rootElement] = u.element
-	return parseAndBuild(u.text, s.compile)
+	s.result.test, err = parseAndBuild(u.text, s.compile)
+	return s.result, err
 }
 
 func (s scope) compile(e grammar.Expression) (predicate, error) {
@@ -71,6 +79,8 @@ func (s scope) compileSelection(sel selection) (predicate, error) {
 	start, path := rootElement, sel.selector.Path
 	if variable, ok := s.variables[path[0]]; ok {
 		start, path = variable, path[1:]
+	} else {
+		s.result.fields = append(s.result.fields, path[0])
 	}
 	test, err := sel.follow(s.types[start], path)
 	return func(f *evaluator) bool { return test(f, f.roots[start]) }, err

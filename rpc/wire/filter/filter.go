@@ -78,19 +78,26 @@ func Map[T any](expr string, m map[string]T) (map[string]T, error) {
 // Matcher returns a function that reports whether an element matches the expression. Use the function for one answer only,
 // in one goroutine. It fails once maxFilterTime has passed. The errors are those of List.
 func Matcher[T any](expr string) (func(T) (bool, error), error) {
+	matches, _, err := MatcherWithFields[T](expr)
+	return matches, err
+}
+
+// MatcherWithFields is like Matcher. It also returns the names of the fields of T on which the result depends, in a list that the
+// caller must not change.
+func MatcherWithFields[T any](expr string) (matches func(T) (bool, error), fields []string, err error) {
 	if expr == "" {
-		return func(T) (bool, error) { return true, nil }, nil
+		return func(T) (bool, error) { return true, nil }, nil, nil
 	}
 	f, err := newEvaluator(expr, reflect.TypeFor[T]())
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return func(v T) (bool, error) { return f.matches(v) }, nil
+	return func(v T) (bool, error) { return f.matches(v) }, f.fields, nil
 }
 
 // evaluator applies an expression to the elements of one answer.
 type evaluator struct {
-	test     predicate
+	*compiled
 	deadline time.Time // for all elements together
 	timedOut bool
 
@@ -99,11 +106,11 @@ type evaluator struct {
 }
 
 func newEvaluator(expr string, t reflect.Type) (*evaluator, error) {
-	test, err := compileCached(typedText{expr, t})
+	c, err := compileCached(typedText{expr, t})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", wire.ErrBadFilter, err)
 	}
-	return &evaluator{test: test, deadline: time.Now().Add(maxFilterTime)}, nil
+	return &evaluator{compiled: c, deadline: time.Now().Add(maxFilterTime)}, nil
 }
 
 // matches reports whether the element v matches the expression.

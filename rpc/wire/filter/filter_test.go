@@ -15,6 +15,20 @@ type service struct {
 	Meta map[string]string
 }
 
+func TestFieldsOfAnExpression(t *testing.T) {
+	t.Parallel()
+	for expr, want := range map[string][]string{
+		`a in Tags`:                            {"Tags"},
+		`not (ID == a or Meta.b == c)`:         {"ID", "Meta"},
+		`any Tags as Meta { Meta == a }`:       {"Tags"},
+		`any Tags as t { t == a and ID == b }`: {"ID", "Tags"},
+	} {
+		if _, got, err := filter.MatcherWithFields[service](expr); err != nil || !slices.Equal(slices.Sorted(slices.Values(got)), want) {
+			t.Errorf("%s: %v, %v, want %v", expr, got, err, want)
+		}
+	}
+}
+
 // A string that begins with a slash, such as a path in the metadata of a service, is an
 // ordinary string.
 func TestStringsThatBeginWithASlash(t *testing.T) {

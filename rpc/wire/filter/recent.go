@@ -16,7 +16,7 @@ const (
 // query applies its filter again after each change.
 var parsedCache struct {
 	mu    sync.Mutex // guards known
-	known map[typedText]predicate
+	known map[typedText]*compiled
 }
 
 // typedText is the text of an expression, with the type of the elements that it filters.
@@ -27,7 +27,7 @@ type typedText struct {
 
 // compileCached is like compile, but uses and fills parsedCache. It does not cache an expression that is long, or that may have a
 // regular expression, which can take much memory. When the cache is full, it is emptied.
-func compileCached(u typedText) (predicate, error) {
+func compileCached(u typedText) (*compiled, error) {
 	if len(u.text) > maxRecentLength || strings.Contains(u.text, "matches") { // "matches" is the operator for regular expressions
 		return compile(u)
 	}
@@ -47,7 +47,7 @@ func compileCached(u typedText) (predicate, error) {
 		clear(parsedCache.known)
 	}
 	if parsedCache.known == nil {
-		parsedCache.known = map[typedText]predicate{}
+		parsedCache.known = map[typedText]*compiled{}
 	}
 	parsedCache.known[u] = e
 	return e, nil
