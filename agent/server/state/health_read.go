@@ -41,6 +41,8 @@ func (s *Store) ChecksInState(ws WatchSet, state string, nodeMeta map[string]str
 	switch {
 	case state == wire.HealthAny:
 		idx, checks = lastIndex(tx, ws, scopeChecks), checksWithMeta(tx, nodeMeta, inState, byID)
+	case state == wire.HealthPassing:
+		idx, checks = lastIndex(tx, ws, scopeStatus+state), checksWithMeta(tx, nodeMeta, inState, byID)
 	case statusHasScope(state):
 		idx, checks = lastIndex(tx, ws, scopeStatus+state), checksWithMeta(tx, nodeMeta, inState, byStatus, state)
 	default: // an unknown status has no scope, so a change of any check wakes the reader
@@ -64,17 +66,16 @@ func checksOf(tx *memdb.Txn, index string, args ...any) []*wire.HealthCheck {
 	return collect(tableChecks.list(tx, index, args...))
 }
 
-// checksWithMeta is like checksOf, for the checks on nodes that have all pairs of nodeMeta. isFound reports whether the lookup would
-// find a check.
+// checksWithMeta returns the selected checks on nodes that have all pairs of nodeMeta. The lookup must find all selected checks.
 func checksWithMeta(
-	tx *memdb.Txn, nodeMeta map[string]string, isFound func(*wire.HealthCheck) bool, index string, args ...any,
+	tx *memdb.Txn, nodeMeta map[string]string, isSelected func(*wire.HealthCheck) bool, index string, args ...any,
 ) []*wire.HealthCheck {
 	if nodes, few := tableChecks.fewNodesWithMeta(tx, nodeMeta, index, args...); few {
-		return collect(tableChecks.listOnNodes(tx, nodes, isFound))
+		return collect(tableChecks.listOnNodes(tx, nodes, isSelected))
 	}
 	out := []*wire.HealthCheck{}
 	for c := range tableChecks.list(tx, index, args...) {
-		if len(nodeMeta) == 0 || wire.HasMeta(tableNodes.get(tx, byID, fold(c.Node)).Meta, nodeMeta) {
+		if isSelected(c) && (len(nodeMeta) == 0 || wire.HasMeta(tableNodes.get(tx, byID, fold(c.Node)).Meta, nodeMeta)) {
 			out = append(out, c)
 		}
 	}

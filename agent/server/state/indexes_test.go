@@ -102,7 +102,7 @@ func catalogReads(meta map[string]string) []indexedRead {
 				return scanChecks(s, meta, func(c *wire.HealthCheck) bool { return wire.SameName(c.ServiceName, "web") })
 			}),
 	}
-	for _, status := range []string{"any", "critical"} {
+	for _, status := range []string{"any", "passing", "critical"} {
 		reads = append(reads, newIndexedRead(status, func(s store, ws ws) (uint64, []*wire.HealthCheck) { return s.ChecksInState(ws, status, meta) },
 			func(s store) []*wire.HealthCheck {
 				return scanChecks(s, meta, func(c *wire.HealthCheck) bool { return status == "any" || c.Status == status })

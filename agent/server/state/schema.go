@@ -50,7 +50,7 @@ const (
 	byUUID         = "uuid"
 	byName         = "name"
 	byService      = "service" // checks of one service of one node
-	byStatus       = "status"
+	byStatus       = "status"  // without the checks that pass, which are nearly all
 	bySession      = "session"
 	byToken        = "token" // prepared queries, by the accessor ID of their token
 	byNode         = "node"
@@ -295,7 +295,7 @@ func schema() *memdb.DBSchema {
 		unique(byID, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.CheckID), c.CheckID) }),
 		nonUnique(byService, func(c *wire.HealthCheck) []byte { return key(fold(c.Node), fold(c.ServiceID)) }),
 		nonUnique(byName, func(c *wire.HealthCheck) []byte { return keyIf(namesService(c), fold(c.ServiceName)) }),
-		nonUnique(byStatus, func(c *wire.HealthCheck) []byte { return key(c.Status) }))
+		nonUnique(byStatus, func(c *wire.HealthCheck) []byte { return keyIf(c.Status != wire.HealthPassing, c.Status) }))
 	tableKVS.define(s, unique(byID, func(*keyTree) []byte { return key("") }))
 	tableTombstones.define(s, unique(byID, func(*tombstoneTree) []byte { return key("") }))
 	tableSessions.define(s,
