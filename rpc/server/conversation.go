@@ -83,8 +83,8 @@ func (c *conversation) serveRequest(ctx context.Context) error {
 	defer c.endCall()
 	defer c.request.Release()
 	defer c.answer.Release()
-	r, err := c.read()
-	if err != nil {
+	var r request
+	if err := c.read(&r); err != nil {
 		return err
 	}
 	c.forwarded.BeginAnswer()
@@ -105,9 +105,9 @@ type request struct {
 	endsConversation bool
 }
 
-// read reads one request. A request that is not permitted or exceeds a limit is no error: its body is discarded, and its field
+// read reads one request into r. A request that is not permitted or exceeds a limit is no error: its body is discarded, and its field
 // refusal is set. An error ends the conversation.
-func (c *conversation) read() (r request, err error) {
+func (c *conversation) read(r *request) error {
 	l := c.s.limits()
 	if !c.sc.pending() && c.dedicated {
 		c.conn.SetReadDeadline(time.Now().Add(l.IdleTimeout))
@@ -117,9 +117,9 @@ func (c *conversation) read() (r request, err error) {
 	if !c.w.HasInput() {
 		c.releaseBuffers()
 		if err := c.w.AwaitInput(); socket.IsTimeout(err) {
-			return r, fmt.Errorf("%w: %w", errIdle, err)
+			return fmt.Errorf("%w: %w", errIdle, err)
 		} else if err != nil {
-			return r, err
+			return err
 		}
 	}
 	// The readers below call startRequestTimeout only before a read that may block. A buffered request needs no deadline.
@@ -132,31 +132,31 @@ func (c *conversation) read() (r request, err error) {
 	}
 	var head codec.RequestHeader
 	if err := c.w.ReadHeader(l.HeaderBytes, startRequestTimeout, &head); err != nil {
-		return r, codec.UnexpectedEOF(err)
+		return codec.UnexpectedEOF(err)
 	}
 	c.sc.markRequested() // a complete header ends the handshake phase
-	r = c.authorize(head)
+	*r = c.authorize(head)
 	if r.refusal == nil {
 		r.refusal = c.beginCall(r.name)
 	}
 	// The codec calls keepBody after each part of the body. Once the request is refused, the rest is read but not stored.
 	keepBody := func() bool {
 		if r.refusal == nil {
-			r.refusal = c.admitBody(&r)
+			r.refusal = c.admitBody(r)
 		}
 		return r.refusal == nil
 	}
-	err = c.w.ReadRequestBody(l.BodyBytes, startRequestTimeout, keepBody)
+	err := c.w.ReadRequestBody(l.BodyBytes, startRequestTimeout, keepBody)
 	if codec.OverLimit(err) {
-		err = c.refuseBody(&r, err, startRequestTimeout)
+		err = c.refuseBody(r, err, startRequestTimeout)
 	}
 	if err != nil {
-		return r, codec.UnexpectedEOF(err)
+		return codec.UnexpectedEOF(err)
 	}
 	if hasRequestTimeout {
 		c.conn.SetReadDeadline(time.Time{})
 	}
-	return r, nil
+	return nil
 }
 
 // refuseBody handles a request body that exceeds a limit: it sets an error that names the limit as the refusal of r. One user
@@ -256,11 +256,7 @@ func (c *conversation) answerTo(ctx context.Context, r *request) error {
 		ctx, cancel = c.s.untilFinish(ctx)
 		defer cancel()
 	}
-	if r.peer.isRemoteServer() {
-		ctx = context.WithValue(ctx, remoteKey{}, true)
-	}
-	metrics.IncrCounter([]string{"rpc", "request"}, 1)
-	call := &Call{Peer: r.peer, Method: r.name, conv: c, seq: r.seq, id: r.id, stream: r.row.Stream}
+	ctx, call := c.newCall(ctx, r)
 	err := c.run(ctx, r.row, call)
 	switch {
 	case err != nil && call.replied:
@@ -274,6 +270,15 @@ func (c *conversation) answerTo(ctx context.Context, r *request) error {
 		return errConversationEnded // no request may follow a method that streams its answer
 	}
 	return nil
+}
+
+// newCall counts a request, and returns the arguments of its handler.
+func (c *conversation) newCall(ctx context.Context, r *request) (context.Context, *Call) {
+	if r.peer.isRemoteServer() {
+		ctx = context.WithValue(ctx, remoteKey{}, true)
+	}
+	metrics.IncrCounter([]string{"rpc", "request"}, 1)
+	return ctx, &Call{Peer: r.peer, Method: r.name, conv: c, seq: r.seq, id: r.id, stream: r.row.Stream}
 }
 
 // run calls the handler. It turns a panic into an error.

@@ -204,7 +204,7 @@ func (ms *Methods) runAsLeader(ctx context.Context, c LeaderCall, runLocally fun
 		return false, err
 	}
 	consistent := c.Read != nil && c.Read.RequireConsistent
-	if !ms.mayReadUnderLease(&wire.QueryOptions{RequireConsistent: consistent}) {
+	if consistent || !ms.mayReadUnderLease() {
 		begun := time.Now()
 		if err := ms.cfg.Consensus.VerifyLeader(ctx); err != nil {
 			return ctx.Err() == nil, err

@@ -167,10 +167,7 @@ func (ms *Methods) Table() rpcserver.Table {
 	t := make(rpcserver.Table, len(ms.rows))
 	for name, m := range ms.rows {
 		limited := func(ctx context.Context, c *rpcserver.Call) error {
-			if err := ms.Admit(name, c.Peer.IP()); err != nil {
-				return err
-			}
-			if err := ms.checkPeer(ctx, c); err != nil {
+			if err := ms.admitCall(ctx, name, c); err != nil {
 				return err
 			}
 			return m.Handle(context.WithValue(ctx, overNetworkKey{}, true), c)
@@ -180,8 +177,11 @@ func (ms *Methods) Table() rpcserver.Table {
 	return t
 }
 
-// checkPeer returns an error if the trust that has opened the connection of a call is no longer enough.
-func (ms *Methods) checkPeer(ctx context.Context, c *rpcserver.Call) error {
+// admitCall returns an error if a call exceeds the request limits, or if the trust that has opened its connection is no longer enough.
+func (ms *Methods) admitCall(ctx context.Context, method string, c *rpcserver.Call) error {
+	if err := ms.Admit(method, c.Peer.IP()); err != nil {
+		return err
+	}
 	if ms.cfg.AdmitPeer != nil {
 		if err := ms.cfg.AdmitPeer(ctx, c.Peer); err != nil {
 			return err

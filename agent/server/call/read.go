@@ -246,8 +246,8 @@ func (ms *Methods) AfterLog(handle rpcserver.Handler) rpcserver.Handler {
 }
 
 // mayReadUnderLease reports whether this server is the leader and may answer a read without asking the other servers.
-func (ms *Methods) mayReadUnderLease(o *wire.QueryOptions) bool {
-	return !o.RequireConsistent && ms.cfg.Consensus.HoldsLease() && ms.cfg.Consensus.ReadyForConsistentReads()
+func (ms *Methods) mayReadUnderLease() bool {
+	return ms.cfg.Consensus.HoldsLease() && ms.cfg.Consensus.ReadyForConsistentReads()
 }
 
 // Defaults for the limits of blocking queries in Config.

@@ -125,7 +125,7 @@ func routeOnce(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, r
 	o := req.Options()
 	c := LeaderCall{Method: r.method, Args: req, Reply: reply, Read: o}
 	if !r.mayAnswer(o) {
-		if !c.blocks() && ms.mayReadUnderLease(o) {
+		if !c.blocks() && !o.RequireConsistent && ms.mayReadUnderLease() {
 			return r.answerLocally(ctx, nil, req, reply)
 		}
 		leadership := ms.refreshLeadership()

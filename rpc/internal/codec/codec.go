@@ -54,7 +54,7 @@ type ResponseHeader struct {
 	Size uint64 `codec:",omitempty"`
 }
 
-// Codec holds the buffers and codecs with which a conversation reads and writes
+// Codec holds the buffers with which a conversation reads and writes
 // messages. Conversations share them through a pool. Only one goroutine may use it at a
 // time.
 type Codec struct {
@@ -63,18 +63,17 @@ type Codec struct {
 	head []byte // the last header that was read, not decoded
 	body []byte // the last body that was read, not decoded
 	out  outBuf // the message to send
-	enc  *codec.Encoder
-	dec  *codec.Decoder
 }
 
-const readBuffer = 4 << 10
+// readBuffer holds most requests. It is small, because each blocking query keeps one on both agents.
+const readBuffer = 1 << 10
 
-var codecs = sync.Pool{New: func() any {
-	w := &Codec{br: bufio.NewReaderSize(nil, readBuffer)}
-	w.enc = codec.NewEncoder(&w.out, handle)
-	w.dec = codec.NewDecoderBytes(nil, handle)
-	return w
-}}
+// A Codec takes an encoder or a decoder only for one object. After an error, neither goes back to its pool.
+var (
+	codecs   = sync.Pool{New: func() any { return &Codec{br: bufio.NewReaderSize(nil, readBuffer)} }}
+	encoders = sync.Pool{New: func() any { return codec.NewEncoder(&outBuf{}, handle) }}
+	decoders = sync.Pool{New: func() any { return codec.NewDecoderBytes(nil, handle) }}
+)
 
 // Get returns a Codec from the pool that reads from r. The caller must release it.
 func Get(r io.Reader) *Codec {
@@ -93,8 +92,5 @@ func (w *Codec) Release() {
 
 // Trim gives back large buffers.
 func (w *Codec) Trim() {
-	if cap(w.body) > buffer.MaxIdle {
-		w.dec.ResetBytes([]byte{}) // the decoder refers to its last input, and ignores nil
-	}
 	w.head, w.body, w.out.b = buffer.Shrink(w.head), buffer.Shrink(w.body), buffer.Shrink(w.out.b)
 }

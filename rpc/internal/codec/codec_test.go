@@ -89,7 +89,7 @@ func TestDeclaredLengthsAreNotAllocated(t *testing.T) {
 				w.body = out
 				if err == nil {
 					var v any
-					w.decode(out, &v) // whatever it says: it must return
+					decode(out, &v) // whatever it says: it must return
 				}
 			}
 		}

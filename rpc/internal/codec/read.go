@@ -36,7 +36,7 @@ func (w *Codec) ReadHeader(limit int, beforeBlock func(), v any) (err error) {
 	if !isMap(w.head[0]) {
 		return fmt.Errorf("%w: the header is not a map", ErrMalformed)
 	}
-	if err := w.decode(w.head, v); err != nil {
+	if err := decode(w.head, v); err != nil {
 		return fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
 	return nil
@@ -103,10 +103,10 @@ func (w *Codec) SkipRest(beforeBlock func()) error {
 }
 
 // DecodeBody decodes the body that was read last into v. It may be called more than once.
-func (w *Codec) DecodeBody(v any) error { return w.decode(w.body, v) }
+func (w *Codec) DecodeBody(v any) error { return decode(w.body, v) }
 
 // decode decodes one object into v. A scanner must have accepted the object.
-func (w *Codec) decode(b []byte, v any) (err error) {
+func decode(b []byte, v any) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("%v", p)
@@ -114,11 +114,16 @@ func (w *Codec) decode(b []byte, v any) (err error) {
 		if err != nil {
 			// The decoder's own text may quote what the peer sent.
 			err = fmt.Errorf("rpc: decode %T: %q", v, clip.To(err.Error(), 128))
-			w.dec = codec.NewDecoderBytes(nil, handle)
 		}
 	}()
-	w.dec.ResetBytes(b)
-	return w.dec.Decode(v)
+	dec := decoders.Get().(*codec.Decoder)
+	dec.ResetBytes(b)
+	if err := dec.Decode(v); err != nil {
+		return err
+	}
+	dec.ResetBytes([]byte{}) // the decoder refers to its last input, and ignores nil
+	decoders.Put(dec)
+	return nil
 }
 
 // UnexpectedEOF turns io.EOF into io.ErrUnexpectedEOF.

@@ -72,15 +72,19 @@ func (w *Codec) encode(v any) (err error) {
 			w.out.b = w.out.b[:before]
 			err = cmp.Or(w.out.err, fmt.Errorf("rpc: encode %T: %w", v, err))
 			w.out.err = nil
-			w.enc = codec.NewEncoder(&w.out, handle)
 		}
 	}()
 	if v == nil {
 		w.out.b = append(w.out.b, emptyMap)
 		return nil
 	}
-	w.enc.Reset(&w.out)
-	return w.enc.Encode(v)
+	enc := encoders.Get().(*codec.Encoder)
+	enc.Reset(&w.out)
+	if err := enc.Encode(v); err != nil {
+		return err
+	}
+	encoders.Put(enc)
+	return nil
 }
 
 // emptyMap is an empty msgpack map. It is the body of errors, and of handlers without a
