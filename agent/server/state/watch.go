@@ -110,7 +110,31 @@ func (w *watchSet) Changed() bool { return slices.ContainsFunc(w.Channels(), isC
 func (w *watchSet) WatchCtx(ctx context.Context) error {
 	all, unregister := w.register()
 	defer unregister()
-	return all.WatchCtx(ctx)
+	return awaitAny(ctx, all)
+}
+
+// awaitAny is all.WatchCtx, with a third of its stack for the few channels that most readers have. A blocking query then fits in 8 KB.
+func awaitAny(ctx context.Context, all memdb.WatchSet) error {
+	var few [10]<-chan struct{}
+	if len(all) > len(few) {
+		return all.WatchCtx(ctx)
+	}
+	_ = slices.AppendSeq(few[:0], maps.Keys(all))
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-few[0]:
+	case <-few[1]:
+	case <-few[2]:
+	case <-few[3]:
+	case <-few[4]:
+	case <-few[5]:
+	case <-few[6]:
+	case <-few[7]:
+	case <-few[8]:
+	case <-few[9]:
+	}
+	return nil
 }
 
 // Await evaluates condition on the current store, and again whenever the data that condition has read changes, until the result
