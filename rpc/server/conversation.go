@@ -149,6 +149,8 @@ func (c *conversation) read(r *request) error {
 	err := c.w.ReadRequestBody(l.BodyBytes, startRequestTimeout, keepBody)
 	if codec.OverLimit(err) {
 		err = c.refuseBody(r, err, startRequestTimeout)
+	} else if r.refusal != nil {
+		c.refuseIfNeverFits(r)
 	}
 	if err != nil {
 		return codec.UnexpectedEOF(err)
@@ -219,19 +221,23 @@ func (c *conversation) admitBody(r *request) error {
 	if c.w.BodyLength() > c.bodyLimit(r) {
 		return c.tooLarge(r)
 	}
-	need, largest := c.w.BodyMemory(), c.request.Largest()
+	need := c.w.BodyMemory()
 	// Small token lookups bypass the budget. Otherwise any caller could fill the budget, so that the lookups fail and agents
 	// apply acl.down_policy.
 	isSmallTokenLookup := need <= unreservedLookupBytes && rpc.IsTokenLookup(r.name)
 	if isSmallTokenLookup {
 		return nil
 	}
-	err := c.request.Cover(need)
-	if err != nil && need > largest { // the request can never fit, and wire.ErrBusy would make the caller retry
-		return limit.CallSize.Errorf("%w: the request for %s needs more than the %d MiB of memory that this server has for requests",
+	return c.request.Cover(need)
+}
+
+// refuseIfNeverFits replaces the refusal of a request that lacks memory, and always will: after wire.ErrBusy the caller would retry.
+// It needs the size of the whole body.
+func (c *conversation) refuseIfNeverFits(r *request) {
+	if largest := c.request.Largest(); errors.Is(r.refusal, wire.ErrBusy) && c.w.BodyMemory() > largest {
+		r.refusal = limit.CallSize.Errorf("%w: the request for %s needs more than the %d MiB of memory that this server has for requests",
 			wire.ErrTooLarge, r.name, largest>>20)
 	}
-	return err
 }
 
 // answerTo runs the handler of a request, or answers with the reason for its refusal.
