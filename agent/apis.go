@@ -51,7 +51,7 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 		Metrics:            a.metrics.Memory,
 		Addrs:              a.apiAddrs,
 		Proofs:             &a.proofs,
-		Prometheus:         a.metrics.Prometheus,
+		Prometheus:         a.metrics.Gatherer(),
 		Data: httpapi.Data{
 			Datacenter:        cfg.Node.Datacenter,
 			Node:              cfg.Node.Name,

@@ -17,8 +17,6 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"github.com/miekg/dns"
 	dto "github.com/prometheus/client_model/go"
-	"github.com/prometheus/common/expfmt"
-	"github.com/prometheus/common/model"
 
 	"lictor/test/harness/expect"
 )
@@ -83,7 +81,10 @@ func TestDashboardsHaveTheirMetrics(t *testing.T) {
 		"acl":       keys{"enabled": true, "default_policy": "allow", "tokens": keys{"initial_management": secret}},
 		"telemetry": keys{"prometheus_retention_time": "1m"},
 	})
-	families := scrapeMetrics(t, n)
+	families, err := n.metrics.Gatherer().Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
 	kinds := map[string]dto.MetricType{}
 	for _, f := range families {
 		kinds[f.GetName()] = f.GetType()
@@ -170,25 +171,14 @@ func TestGaugesOutlastTheRetentionTime(t *testing.T) { // not parallel: the metr
 	})
 }
 
-func scrapeMetrics(t *testing.T, n *node) map[string]*dto.MetricFamily {
-	t.Helper()
-	text, err := n.metrics.Prometheus.Scrape()
-	if err != nil {
-		t.Fatal(err)
-	}
-	parser := expfmt.NewTextParser(model.LegacyValidation)
-	families, err := parser.TextToMetricFamilies(strings.NewReader(string(text)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return families
-}
-
 // reportedMetrics returns the names of the metrics that have got a value. Prometheus has all values since the start, and a summary in
 // memory has one interval. But only the summary tells a reported 0 from a metric that was never reported.
 func reportedMetrics(t *testing.T, n *node) (names []string) {
 	t.Helper()
-	families := scrapeMetrics(t, n)
+	families, err := n.metrics.Gatherer().Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
 	hasValue := func(m *dto.Metric) bool {
 		return m.GetGauge().GetValue() > 0 || m.GetCounter().GetValue() > 0 || m.GetSummary().GetSampleCount() > 0
 	}

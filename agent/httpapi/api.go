@@ -37,6 +37,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/cache"
@@ -47,7 +48,6 @@ import (
 	"lictor/agent/httpapi/local"
 	"lictor/agent/httpapi/trust"
 	"lictor/agent/services/checks"
-	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
@@ -106,7 +106,7 @@ type Config struct {
 	Addrs func() (plain, secure []string)
 
 	Metrics    local.Metrics
-	Prometheus *telemetry.Prometheus // nil: off
+	Prometheus prometheus.Gatherer // nil: off
 
 	// Proofs has the latest results of "encryption verify". The API adds the results that it gets from servers. It may be nil.
 	Proofs *proof.Latest

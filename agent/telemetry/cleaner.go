@@ -13,8 +13,8 @@ import (
 // and services are untrusted input. They must not break a sink, or create an unbounded number of metrics.
 type cleaner struct {
 	sinks metrics.FanoutSink
-	prom  *Prometheus // nil while Prometheus is off
-	host  string      // the name of this machine, if it is part of the names of gauges
+	prom  *promSink // nil while Prometheus is off
+	host  string    // the name of this machine, if it is part of the names of gauges
 }
 
 // hasUntrustedName reports whether key is one of Serf's per-name counters for events or queries, whose names are

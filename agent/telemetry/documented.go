@@ -198,7 +198,7 @@ var documented = []metric{
 }
 
 // defineDocumented adds the documented metrics of an agent.
-func (p *Prometheus) defineDocumented(prefix string, agent Agent) {
+func (p *promSink) defineDocumented(prefix string, agent Agent) {
 	for _, m := range documented {
 		if m.reporters != every && !agent.Server {
 			continue

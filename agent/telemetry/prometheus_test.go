@@ -1,7 +1,6 @@
 package telemetry
 
 import (
-	"bytes"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -14,26 +13,21 @@ import (
 	metricsprom "github.com/hashicorp/go-metrics/prometheus"
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
-	"github.com/prometheus/common/expfmt"
-	"github.com/prometheus/common/model"
 	"google.golang.org/protobuf/proto"
 )
 
-func parseScrape(t *testing.T, text []byte) map[string]*dto.MetricFamily {
-	t.Helper()
-	parser := expfmt.NewTextParser(model.LegacyValidation)
-	families, err := parser.TextToMetricFamilies(bytes.NewReader(text))
-	if err != nil {
-		t.Fatalf("%v in\n%s", err, text)
-	}
-	return families
-}
-
-// normalize parses a scrape, and orders its series. It keeps of a quantile only whether it has a value.
-func normalize(t *testing.T, text []byte) map[string]*dto.MetricFamily {
-	families := parseScrape(t, text)
+// normalize returns families by name, with their series in one order. It keeps of a quantile only whether it has a value.
+func normalize(families []*dto.MetricFamily) map[string]*dto.MetricFamily {
+	byName := map[string]*dto.MetricFamily{}
 	for _, f := range families {
+		byName[f.GetName()] = f
 		for _, m := range f.Metric {
+			if m.Counter != nil {
+				m.Counter.CreatedTimestamp = nil
+			}
+			if m.Summary != nil {
+				m.Summary.CreatedTimestamp = nil
+			}
 			for _, q := range m.GetSummary().GetQuantile() {
 				q.Value = new(q.GetValue() * 0)
 			}
@@ -44,7 +38,7 @@ func normalize(t *testing.T, text []byte) map[string]*dto.MetricFamily {
 			})
 		})
 	}
-	return families
+	return byName
 }
 
 func TestPrometheusIsLikeTheLibrary(t *testing.T) {
@@ -61,12 +55,12 @@ func TestPrometheusIsLikeTheLibrary(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ours := newPrometheus(retention)
+		ours := newPromSink(retention)
 		ours.define(counter, []string{"known", "counter"}, node, "A counter.")
 		ours.define(gauge, []string{"known", "gauge"}, nil, "A gauge.")
 		ours.define(sample, []string{"known", "summary"}, nil, "A summary.")
 
-		names := []string{"known", "a.b-c d/e=f", "Host9", "a:b"}
+		names := []string{"known", "a.b-c d/e=f", "Host9", "a:b", "hö{st"}
 		labelSets := [][]metrics.Label{nil, node, {{Name: "z", Value: "\"\\\n é"}, {Name: "a", Value: ""}}}
 		record := [...]func([]string, float32, []metrics.Label){
 			counter: library.IncrCounterWithLabels, gauge: library.SetGaugeWithLabels, sample: library.AddSampleWithLabels,
@@ -75,24 +69,18 @@ func TestPrometheusIsLikeTheLibrary(t *testing.T) {
 		for round := range 100 {
 			for range random.IntN(20) {
 				k, v := kind(random.IntN(3)), float32(random.IntN(1e6))/64
-				key, labels := []string{names[random.IntN(len(names))], promTypes[k]}, labelSets[random.IntN(len(labelSets))]
+				key, labels := []string{names[random.IntN(len(names))], promTypes[k].String()}, labelSets[random.IntN(len(labelSets))]
 				record[k](key, v, labels)
 				ours.record(k, key, v, labels)
 			}
 			time.Sleep([]time.Duration{0, 11 * time.Second, 35 * time.Second}[random.IntN(3)])
-			families, err := registry.Gather()
+			want, err := registry.Gather()
 			if err != nil {
 				t.Fatal(err)
 			}
-			var want bytes.Buffer
-			for _, f := range families {
-				if _, err := expfmt.MetricFamilyToText(&want, f); err != nil {
-					t.Fatal(err)
-				}
-			}
-			got := ours.text(time.Now())
-			if !maps.EqualFunc(normalize(t, got), normalize(t, want.Bytes()), func(a, b *dto.MetricFamily) bool { return proto.Equal(a, b) }) {
-				t.Fatalf("round %d:\n%s\nwant\n%s", round, got, &want)
+			got := ours.gatherOwn(time.Now())
+			if !maps.EqualFunc(normalize(got), normalize(want), func(a, b *dto.MetricFamily) bool { return proto.Equal(a, b) }) {
+				t.Fatalf("round %d:\n%s\nwant\n%s", round, got, want)
 			}
 		}
 	})
@@ -100,19 +88,16 @@ func TestPrometheusIsLikeTheLibrary(t *testing.T) {
 
 // One bad series would make Prometheus reject the whole scrape.
 func TestScrapeStaysValid(t *testing.T) {
-	p := newPrometheus(time.Minute)
+	p := newPromSink(time.Minute)
 	ab, ba := []metrics.Label{{Name: "a"}, {Name: "b"}}, []metrics.Label{{Name: "b"}, {Name: "a"}}
-	p.record(counter, []string{"9", "hö{st"}, 1, ab)
-	p.record(counter, []string{"9.hö}st"}, 1, ba)
-	p.record(counter, []string{"9.hö}st"}, -1, ba)
-	p.record(sample, []string{"9.hö}st"}, 5, ba)
-	text, err := p.Scrape()
-	if err != nil {
-		t.Fatal(err)
-	}
-	families := parseScrape(t, text)
-	if got := families["__h__st"].GetMetric(); len(got) != 1 || got[0].GetCounter().GetValue() != 2 || families["go_goroutines"] == nil {
-		t.Errorf("%s", text)
+	p.record(counter, []string{"a", "b"}, 1, ab)
+	p.record(counter, []string{"a.b"}, 1, ba)
+	p.record(counter, []string{"a.b"}, -1, ba)
+	p.record(sample, []string{"a.b"}, 5, ba)
+	list, err := prometheus.Gatherers{p}.Gather() // which checks the result
+	families := normalize(list)
+	if got := families["a_b"].GetMetric(); err != nil || len(got) != 1 || got[0].GetCounter().GetValue() != 2 || families["go_goroutines"] == nil {
+		t.Errorf("%v, %v", got, err)
 	}
 }
 
@@ -128,9 +113,9 @@ func TestQuantiles(t *testing.T) {
 		}
 		slices.Sort(values)
 		for i, got := range w.quantiles(start.Add(8 * time.Second)) {
-			want := float64(values[int(math.Ceil(quantiles[i].share*float64(n)))-1])
+			want := float64(values[int(math.Ceil(quantiles[i]*float64(n)))-1])
 			if !(math.Abs(got-want) < want/100) {
-				t.Errorf("%d values: %s is %v, want %v", n, quantiles[i].label, got, want)
+				t.Errorf("%d values: quantile %v is %v, want %v", n, quantiles[i], got, want)
 			}
 		}
 	}
@@ -142,7 +127,7 @@ func TestQuantiles(t *testing.T) {
 }
 
 func TestRecordingForPrometheusDoesNotAllocate(t *testing.T) {
-	p, key, labels := newPrometheus(time.Minute), []string{"api", "http"}, []metrics.Label{{Name: "path", Value: "v1"}, {Name: "method", Value: "GET"}}
+	p, key, labels := newPromSink(time.Minute), []string{"api", "http"}, []metrics.Label{{Name: "path", Value: "v1"}, {Name: "method", Value: "GET"}}
 	if n := testing.AllocsPerRun(100, func() { p.record(sample, key, 1, labels) }); n > 0 {
 		t.Errorf("%v allocations", n)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"lictor/agent/config"
 	"lictor/version"
@@ -22,11 +23,11 @@ const GaugeInterval = interval / 2
 
 // Sinks holds the destinations of this agent's metrics.
 type Sinks struct {
-	Memory     *Memory
-	Dogstatsd  *Dogstatsd  // nil without dogstatsd_addr
-	Prometheus *Prometheus // nil while prometheus_retention_time is 0
+	Memory    *Memory
+	Dogstatsd *Dogstatsd // nil without dogstatsd_addr
 
 	global *metrics.Metrics
+	prom   *promSink // nil while prometheus_retention_time is 0
 }
 
 // Agent identifies the agent that the metrics belong to.
@@ -70,9 +71,9 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 		out.sinks = append(out.sinks, hostless{t.Dogstatsd, out.host})
 	}
 	if cfg.PrometheusRetention > 0 {
-		t.Prometheus = newPrometheus(cfg.PrometheusRetention)
-		t.Prometheus.defineDocumented(cfg.Prefix, agent)
-		out.prom = t.Prometheus
+		t.prom = newPromSink(cfg.PrometheusRetention)
+		t.prom.defineDocumented(cfg.Prefix, agent)
+		out.prom = t.prom
 	}
 	mc.EnableRuntimeMetrics = false // see Measure
 	mc.FilterDefault = cfg.FilterDefault
@@ -101,6 +102,14 @@ func (t *Sinks) Measure() {
 	}
 	t.global.SetGaugeWithLabels([]string{"version"}, 1, versionLabels)
 	t.global.EmitRuntimeStats()
+}
+
+// Gatherer returns the source of the metrics for Prometheus, or nil if Prometheus is off.
+func (t *Sinks) Gatherer() prometheus.Gatherer {
+	if t.prom == nil {
+		return nil // returning t.prom would give an interface that is not nil
+	}
+	return t.prom
 }
 
 // filterMu guards the prefix filter, which all agents of the process share.

@@ -98,11 +98,15 @@ func TestEncryptionGauges(t *testing.T) {
 
 func gather(t *testing.T, s *Sinks) map[string]*dto.MetricFamily {
 	t.Helper()
-	text, err := s.Prometheus.Scrape()
+	families, err := s.Gatherer().Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return parseScrape(t, text)
+	byName := map[string]*dto.MetricFamily{}
+	for _, f := range families {
+		byName[f.GetName()] = f
+	}
+	return byName
 }
 
 // Names that outsiders choose do not break Prometheus, and do not make a metric each.
@@ -201,7 +205,7 @@ func TestNamesOfGauges(t *testing.T) {
 		if got := probes(maps.Keys(s.Memory.recent(gaugeSeries))); got != tt.json {
 			t.Errorf("%s: JSON has %q, want %q", name, got, tt.json)
 		}
-		if s.Prometheus == nil {
+		if s.Gatherer() == nil {
 			continue
 		}
 		if got := probes(maps.Keys(gather(t, s))); got != tt.prometheus {

@@ -14,10 +14,7 @@ const (
 )
 
 // quantiles are those that each summary has, in ascending order.
-var quantiles = [...]struct {
-	share float64
-	label string
-}{{0.5, `quantile="0.5"`}, {0.9, `quantile="0.9"`}, {0.99, `quantile="0.99"`}}
+var quantiles = [...]float64{0.5, 0.9, 0.99}
 
 // window has the recent values of a summary. It counts how often each rounded value has occurred, so its size depends on the
 // range of the values, and not on their number.
@@ -71,7 +68,7 @@ func (w *window) quantiles(now time.Time) (values [len(quantiles)]float64) {
 	next, seen := 0, 0.0
 	for _, b := range buckets {
 		seen += float64(b.count)
-		for ; next < len(quantiles) && seen >= quantiles[next].share*total; next++ {
+		for ; next < len(quantiles) && seen >= quantiles[next]*total; next++ {
 			values[next] = float64(b.value)
 		}
 	}

@@ -194,16 +194,6 @@ func WriteText(w http.ResponseWriter, code int, text string) {
 	io.WriteString(w, text)
 }
 
-// WriteDocument answers with a body that is not JSON. It compresses a large body if the client accepts that.
-func (r *Request) WriteDocument(w http.ResponseWriter, contentType string, b []byte) {
-	h := w.Header()
-	if r.takesGzip(b) {
-		h["Content-Encoding"], b = encodingGzip, gzipped(b)
-	}
-	h["Content-Type"], h["Content-Length"] = []string{contentType}, []string{strconv.Itoa(len(b))}
-	w.Write(b)
-}
-
 // OrEmpty returns a list that JSON shows as [], and never as null.
 func OrEmpty[T any](list []T) []T {
 	if list == nil {

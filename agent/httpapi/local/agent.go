@@ -9,8 +9,10 @@ import (
 	"strings"
 
 	"github.com/hashicorp/consul/api"
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/coordinate"
 	"github.com/hashicorp/serf/serf"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/telemetry/logs"
@@ -114,11 +116,9 @@ func (a *API) Metrics(w http.ResponseWriter, r *handler.Request) error {
 		if a.Prometheus == nil {
 			return handler.Errorf(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
 		}
-		text, err := a.Prometheus.Scrape()
-		if err != nil {
-			a.Log.Warn("cannot gather some metrics of the process", "error", err)
-		}
-		r.WriteDocument(w, "text/plain; version=0.0.4; charset=utf-8", text)
+		errorLog := a.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
+		options := promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, ErrorLog: errorLog}
+		promhttp.HandlerFor(a.Prometheus, options).ServeHTTP(w, r.Request)
 		return nil
 	}
 	return r.WriteEncoded(w, http.StatusOK, appendSummary(nil, a.Summaries.Summary()))

@@ -12,10 +12,10 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/serf/coordinate"
 	"github.com/hashicorp/serf/serf"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"lictor/agent/acl/tokens"
 	"lictor/agent/services/registry"
-	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -28,7 +28,7 @@ type API struct {
 	Agent      Agent
 	Log        hclog.Logger
 	Summaries  Metrics
-	Prometheus *telemetry.Prometheus // nil: off
+	Prometheus prometheus.Gatherer // nil: off
 
 	members memberCache
 }
