@@ -65,25 +65,11 @@ func (d *Document) IsEmpty() bool { return d.items == 0 }
 // decide the status of the response, nor if d is bulky, because base64 makes values a third larger.
 func (d *Document) SuitsServers() bool { return !d.IsEmpty() && !d.bulky }
 
-// itemsPerPart is the number of items in a part that a server sends.
-const itemsPerPart = 32
+// Steps returns the number of steps in which d is encoded: one for each item, and one if there is none.
+func (d *Document) Steps() int { return max(d.items, 1) }
 
-// NumParts returns the number of parts of d, which is at least 1.
-func (d *Document) NumParts() int { return (d.steps() + itemsPerPart - 1) / itemsPerPart }
-
-// AppendPart appends one part of d.
-func (d *Document) AppendPart(b []byte, part int) []byte {
-	for i := part * itemsPerPart; i < min((part+1)*itemsPerPart, d.steps()); i++ {
-		b = d.appendStep(b, i)
-	}
-	return b
-}
-
-// steps returns the number of steps in which d is encoded: one for each item, and one if there is none.
-func (d *Document) steps() int { return max(d.items, 1) }
-
-// appendStep appends item i with the text before it, and after the last item the end of d.
-func (d *Document) appendStep(b []byte, i int) []byte {
+// AppendStep appends item i with the text before it, and after the last item the end of d.
+func (d *Document) AppendStep(b []byte, i int) []byte {
 	if i == 0 {
 		b = append(b, d.begin...)
 	} else {
@@ -92,7 +78,7 @@ func (d *Document) appendStep(b []byte, i int) []byte {
 	if i < d.items {
 		b = d.appendItem(b, i)
 	}
-	if i == d.steps()-1 {
+	if i == d.Steps()-1 {
 		b = append(b, d.end...)
 	}
 	return b
@@ -111,8 +97,8 @@ func (d *Document) Encode(maxResponse int) (body []byte, size int, err error) {
 	}
 	body = make([]byte, 0, min(estimate+estimate/16, LargeList))
 	measured := false
-	for i := range d.steps() {
-		body = d.appendStep(body, i)
+	for i := range d.Steps() {
+		body = d.AppendStep(body, i)
 		switch {
 		case d.limited && !measured && len(body) >= min(LargeList, maxResponse):
 			rest := d.sizeFrom(i+1, maxResponse-len(body))
@@ -133,8 +119,8 @@ func (d *Document) mayStream() bool { return !d.limited && d.items > 1 }
 // sizeFrom returns the size of the steps of d from first on. It stops counting once the result exceeds limit.
 func (d *Document) sizeFrom(first, limit int) (size int) {
 	var b []byte
-	for i := first; i < d.steps() && size <= limit; i++ {
-		b = d.appendStep(b[:0], i)
+	for i := first; i < d.Steps() && size <= limit; i++ {
+		b = d.AppendStep(b[:0], i)
 		size += len(b)
 	}
 	return size
@@ -159,8 +145,8 @@ func (d *Document) estimateSize() int {
 func (d *Document) Write(w io.Writer) error {
 	const writeSize = 64 << 10
 	var b []byte
-	for i := range d.steps() {
-		if b = d.appendStep(b, i); len(b) >= writeSize || i == d.steps()-1 {
+	for i := range d.Steps() {
+		if b = d.AppendStep(b, i); len(b) >= writeSize || i == d.Steps()-1 {
 			if _, err := w.Write(b); err != nil {
 				return err
 			}

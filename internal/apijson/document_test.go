@@ -19,20 +19,13 @@ func TestAllEncodersOfADocumentAgree(t *testing.T) {
 	long, huge := strings.Repeat("<", 20<<10), strings.Repeat("x", LargeList)
 	short := func(n int) []string { return slices.Repeat([]string{"a"}, n) }
 	for _, list := range [][]string{
-		nil, {"a"}, {"a", "", "b"}, {long, long, "a", long}, short(itemsPerPart), short(itemsPerPart + 1), short(1000), {"a", huge, "b"},
+		nil, {"a"}, {"a", "", "b"}, {long, long, "a", long}, short(1000), {"a", huge, "b"},
 	} {
 		want := `{"List":` + string(AppendStrings(nil, list)) + `}`
 		d := List(list, AppendString).within([]byte(`{"List":`), []byte(`}`))
 		var written strings.Builder
 		if err := d.Write(&written); err != nil || written.String() != want {
 			t.Errorf("Write: %.50s, %v", &written, err)
-		}
-		var parts []byte
-		for i := range d.NumParts() {
-			parts = d.AppendPart(parts, i)
-		}
-		if string(parts) != want {
-			t.Errorf("the parts: %.50s", parts)
 		}
 		body, size, err := d.Encode(1)
 		if isLarge := len(want) > LargeList; err != nil || size != len(want) || isLarge != (body == nil) || !isLarge && string(body) != want {

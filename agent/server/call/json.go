@@ -25,7 +25,7 @@ func asJSON(method string, args, reply any) any {
 		if !document.SuitsServers() {
 			return reply
 		}
-		meta.JSON = &wire.JSON{Parts: document}
+		meta.JSON = &wire.JSON{Text: document}
 	}
 	return meta
 }
