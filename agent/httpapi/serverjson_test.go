@@ -12,7 +12,9 @@ import (
 	"lictor/agent/server/servertest"
 	serverstate "lictor/agent/server/state"
 	"lictor/internal/apijson"
+	"lictor/rpc"
 	rpcclient "lictor/rpc/client"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -22,7 +24,7 @@ type overNetwork struct {
 	server *servertest.Node
 	// ignoresOption makes the server behave like one that does not know WantJSON.
 	ignoresOption bool
-	// refusesJSON makes every reply with JSON too large.
+	// refusesJSON makes every reply with JSON too large for this agent.
 	refusesJSON bool
 	gotJSON     map[string]bool // by method
 }
@@ -37,7 +39,7 @@ func (b *overNetwork) RPC(ctx context.Context, method string, args, reply any) e
 	err := b.server.Pool.Call(ctx, b.server.Target, method, req, reply)
 	if reply.(apijson.Reply).Meta().JSON != nil {
 		if b.refusesJSON {
-			return wire.ResponseTooLarge(1)
+			return rpc.MarkUnfit(wire.ResponseTooLarge(1))
 		}
 		b.gotJSON[method] = true
 	}
@@ -165,5 +167,27 @@ func TestServersAndAgentsEncodeTheSame(t *testing.T) {
 		if !backends["leader"].gotJSON[method] || !backends["follower"].gotJSON[method] {
 			t.Errorf("no request gets JSON from %s", method)
 		}
+	}
+}
+
+func TestServerSendsObjectsIfTheirJSONIsTooLarge(t *testing.T) {
+	t.Parallel()
+	_, nodes := servertest.StartCluster(t, "a")
+	server := nodes[0]
+	server.Server.SetLimits(rpcserver.Limits{ReplyBytes: 100 << 10})
+	key := strings.Repeat("<", 30<<10) // six times as long in JSON
+	servertest.Set(t, server.Methods, key, "v")
+	var reply wire.IndexedDirEntries
+	must(t, server.Pool.Call(t.Context(), server.Target, wire.MethodKVSGet, &wire.KeyRequest{Key: key, QueryOptions: wire.QueryOptions{WantJSON: true}}, &reply))
+	if reply.JSON != nil || len(reply.Entries) != 1 {
+		t.Errorf("%d entries, JSON: %t", len(reply.Entries), reply.JSON != nil)
+	}
+}
+
+func TestReadThatAServerFindsTooLargeIsNotRepeated(t *testing.T) {
+	a, f := cachedAPI(t, Data{})
+	f.refuse = map[string]error{wire.MethodHealthServiceNodes: rpc.RemoteError(wire.ResponseTooLarge(1).Error())}
+	if resp := serveOne(t, a, "/v1/health/service/web"); resp.StatusCode != 413 || f.count(wire.MethodHealthServiceNodes) != 1 {
+		t.Errorf("%s after %d calls", resp.Status, f.count(wire.MethodHealthServiceNodes))
 	}
 }

@@ -61,9 +61,20 @@ func (d *Document) orNotFound() *Document {
 // IsEmpty reports whether the list in d has no items.
 func (d *Document) IsEmpty() bool { return d.items == 0 }
 
-// SuitsServers reports whether a server should send d in place of the objects of its reply. It should not if d is empty, because that may
-// decide the status of the response, nor if d is bulky, because base64 makes values a third larger.
-func (d *Document) SuitsServers() bool { return !d.IsEmpty() && !d.bulky }
+// SuitsServers reports whether a server should send d in place of the objects of its reply.
+func (d *Document) SuitsServers() bool {
+	const heavyItem = 4096 // a weight: about 2 MB
+	switch {
+	case d.IsEmpty(): // that may decide the status of the response
+		return false
+	case d.bulky: // base64 makes values a third larger
+		return false
+	case d.items == 1: // the buffer for an item is outside the server's memory budget
+		return d.Weight <= heavyItem
+	}
+	// An agent needs no buffer for a large list, because it encodes the list while it sends it.
+	return !d.mayStream() || d.estimateSize() <= LargeList
+}
 
 // Steps returns the number of steps in which d is encoded: one for each item, and one if there is none.
 func (d *Document) Steps() int { return max(d.items, 1) }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"lictor/rpc/wire"
 )
 
 func TestEstimateOfAList(t *testing.T) {
@@ -37,6 +39,28 @@ func TestAllEncodersOfADocumentAgree(t *testing.T) {
 		}
 		if _, _, err := d.Encode(len(want) - 1); err == nil {
 			t.Errorf("Encode accepts %.50s, one byte above the limit", want)
+		}
+	}
+}
+
+func TestWhatServersEncode(t *testing.T) {
+	values := func(n, size int) *Document {
+		return entries(&wire.IndexedDirEntries{Entries: slices.Repeat([]*wire.DirEntry{{Value: make([]byte, size)}}, n)})
+	}
+	for name, row := range map[string]struct {
+		document *Document
+		want     bool
+	}{
+		"one key":        {values(1, 100), true},
+		"many keys":      {values(50_000, 100), true},
+		"no key":         {values(0, 0), false},
+		"a large value":  {values(1, 400<<10), false},
+		"a large list":   {values(20_000, 1000), false},
+		"an object":      {Object(1000, nil), true},
+		"a large object": {Object(10_000, nil), false},
+	} {
+		if got := row.document.SuitsServers(); got != row.want {
+			t.Errorf("%s: %t", name, got)
 		}
 	}
 }

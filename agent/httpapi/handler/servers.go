@@ -12,6 +12,7 @@ import (
 	"lictor/agent/httpapi/cache"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -137,7 +138,7 @@ func (s *Servers) send(ctx context.Context, method string, req wire.ReadRequest,
 				ctx = shortCtx
 				continue
 			}
-			if o.WantJSON && errors.Is(err, wire.ErrResponseTooLarge) { // the objects may be smaller than their JSON
+			if o.WantJSON && rpc.Unfit(err) && errors.Is(err, wire.ErrResponseTooLarge) { // over this agent's limit: the objects may be smaller
 				o.WantJSON = false
 				reads.WaitUntil(o, deadline)
 				continue
