@@ -182,9 +182,12 @@ func changeACLs(t *testing.T, r *rand.Rand, s *state.Store, idx uint64) {
 		must(t, s.ACLRoleSet(idx, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{role}, AllowMissingLinks: true}))
 	default:
 		token := &wire.ACLToken{
-			AccessorID: id, SecretID: "s" + id, Local: r.IntN(2) == 0, AuthMethod: pick("", "m"), Policies: links("p1", "P1", "p11", "x"), Roles: links("r1", "x"),
+			AccessorID: id, SecretID: "s" + id, Local: r.IntN(2) == 0, AuthMethod: pick("", "m"),
+			Policies: links("p1", "P1", "p11", "x"), Roles: links("r1", "x"),
 			ServiceIdentities: []*wire.ACLServiceIdentity{{ServiceName: pick("x", "y", "z")}},
-			TemplatedPolicies: []*wire.ACLTemplatedPolicy{{TemplateName: wire.ACLServiceTemplate, TemplateVariables: &wire.ACLTemplateVariables{Name: pick("X", "y")}}},
+			TemplatedPolicies: []*wire.ACLTemplatedPolicy{
+				{TemplateName: wire.ACLServiceTemplate, TemplateVariables: &wire.ACLTemplateVariables{Name: pick("X", "y")}},
+			},
 		}
 		must(t, s.ACLTokenSet(idx, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{token}, AllowMissingLinks: true}))
 	}
