@@ -69,7 +69,7 @@ func seesInstancesOf(a *call.Asker, req *wire.ServiceSpecificRequest) bool {
 
 // readableInstancesOf returns the filter for the instances that the caller may read.
 func readableInstancesOf(a *call.Asker) *state.InstanceFilter {
-	var readable state.InstanceFilter
+	readable := state.InstanceFilter{AskAboutAll: a.Observe != nil} // report mode records the decision about each node
 	if !a.SeesAll(acl.Service) {
 		readable.Service = func(name string) bool { return a.May(acl.Service, name, acl.Read) }
 	}

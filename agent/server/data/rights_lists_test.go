@@ -65,6 +65,29 @@ func TestServicesAreThoseOfReadableInstances(t *testing.T) {
 	}
 }
 
+// Report mode must record every node, or a policy that is suggested from its records would hide some instances.
+func TestReportModeSeesEveryNodeOfAListOfServices(t *testing.T) {
+	t.Parallel()
+	s, nodes := state.New(), []string{"a", "b", "c"}
+	for i, node := range nodes {
+		if err := s.Write(func(w *state.Write) error {
+			return w.EnsureRegistration(uint64(i+1), &wire.RegisterRequest{Node: node, Service: &wire.NodeService{Service: "web"}})
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	a := askerWith(t, s, "")
+	var recorded []string
+	a.Observe = func(_ *acl.Caller, p acl.Permission, _ bool) {
+		if p.Resource == acl.Node {
+			recorded = append(recorded, p.Name)
+		}
+	}
+	if _, err := new(API).listServices(a, s, nil, &wire.DCSpecificRequest{}, &wire.IndexedServices{}); err != nil || !slices.Equal(recorded, nodes) {
+		t.Errorf("recorded %v, %v", recorded, err)
+	}
+}
+
 // A folder is listed if the caller may read one of its keys, and the reply is flagged if any key is hidden, wherever that key is.
 func TestFoldersAreThoseOfReadableKeys(t *testing.T) {
 	t.Parallel()

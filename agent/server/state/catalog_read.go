@@ -130,6 +130,8 @@ type InstanceFilter struct {
 	Matches       func(*wire.ServiceNode) bool // must not keep its argument
 	// ByNameAndTags means that Matches reads only ServiceName and ServiceTags, so its result holds for all instances with the same.
 	ByNameAndTags bool
+	// AskAboutAll has the functions called also for instances that cannot change the result.
+	AskAboutAll bool
 }
 
 // Services returns the names of the services on nodes that have all pairs of nodeMeta. Each name has the tags of its instances,
@@ -161,7 +163,7 @@ func services(tx *memdb.Txn, nodeMeta map[string]string, filter *InstanceFilter)
 			list.offer(i)
 		}
 	} else {
-		skimInstances(tx, list.offer)
+		skimInstances(tx, func(i *Instance) bool { return list.offer(i) && !list.filter.AskAboutAll })
 	}
 	for name, tags := range list.tags {
 		slices.Sort(tags)
