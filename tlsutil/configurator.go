@@ -185,6 +185,9 @@ func (c *Configurator) incoming(
 			return nil, ErrNoCertificate
 		}
 		tc.VerifyConnection = func(cs tls.ConnectionState) error { return c.verifier(st).admit(gateOf(st), &cs) }
+		if tc.UnwrapSession != nil {
+			tc.UnwrapSession = c.verifier(st).unlessOutdated(tc.UnwrapSession)
+		}
 		return tc, nil
 	}
 	outer, err := current(&tls.ClientHelloInfo{})

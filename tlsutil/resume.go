@@ -1,6 +1,11 @@
 package tlsutil
 
-import "crypto/tls"
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"slices"
+)
 
 // This file lets clients of the HTTPS API resume their TLS sessions. A proxy such as nginx opens a connection for each request, and a
 // resumed handshake needs no signature.
@@ -20,10 +25,35 @@ func issueTickets(tc *tls.Config) {
 	tc.SessionTicketsDisabled = false
 	tc.UnwrapSession = keys.DecryptTicket
 	tc.WrapSession = func(cs tls.ConnectionState, session *tls.SessionState) ([]byte, error) {
+		session.Extra = nil // a resumed session gets a new ticket
+		for _, cert := range cs.PeerCertificates {
+			session.Extra = append(session.Extra, cert.Raw) // for unlessOutdated: crypto/tls hides its own copy
+		}
 		ticket, err := keys.EncryptTicket(cs, session)
 		if len(ticket) > maxTicket {
 			return []byte("none"), nil // a handshake cannot go without a ticket at this point, so send one that is not valid
 		}
 		return ticket, err
+	}
+}
+
+// unwrapFunc is the type of tls.Config.UnwrapSession.
+type unwrapFunc = func(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error)
+
+// unlessOutdated returns a variant of unwrap that ignores a ticket whose certificates have been revoked or have expired. The client then
+// gets a full handshake, in which it can present its new certificate. If the session were resumed and refused, the client would try the same
+// ticket again.
+func (v verifier) unlessOutdated(unwrap unwrapFunc) unwrapFunc {
+	return func(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error) {
+		session, err := unwrap(ticket, cs)
+		if session == nil {
+			return nil, err
+		}
+		chain, err := x509.ParseCertificates(bytes.Join(session.Extra, nil))
+		hasExpired := func(cert *x509.Certificate) bool { return v.now.After(cert.NotAfter) }
+		if err != nil || v.checkRevoked(chain) != nil || slices.ContainsFunc(chain, hasExpired) {
+			return nil, nil
+		}
+		return session, nil
 	}
 }

@@ -49,9 +49,9 @@ func TestResumedSessions(t *testing.T) {
 	const resumed, fullHandshake, refused = "resumed", "full handshake", "refused"
 	ca, otherCA := mustCA(t), mustCA(t)
 	own := mustIssue(t, ca, RoleServer, "dc1")
-	clientCert := func(names int) []tls.Certificate {
+	clientCert := func(names int, lifetime time.Duration) []tls.Certificate {
 		template := &x509.Certificate{
-			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour), ExtKeyUsage: []x509.ExtKeyUsage{clientAuth},
+			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(lifetime), ExtKeyUsage: []x509.ExtKeyUsage{clientAuth},
 			DNSNames: slices.Repeat([]string{"program.example.com"}, names),
 		}
 		pair := issueRaw(t, ca, template)
@@ -61,14 +61,17 @@ func TestResumedSessions(t *testing.T) {
 		}
 		return []tls.Certificate{cert}
 	}
-	usual, huge := clientCert(1), clientCert(4000)
+	usual, huge, renewed := clientCert(1, time.Hour), clientCert(4000, time.Hour), clientCert(1, day)
 	manyCAs := slices.Clone(ca.Cert) // so many that the verifier builds the chains, and not crypto/tls
 	for len(manyCAs) < 16*maxCANamesBytes {
 		manyCAs = append(manyCAs, mustCA(t).Cert...)
 	}
 	nothing := func(*returningClient) {}
-	revoke := func(c *returningClient) { c.agent.RefuseRevoked(func(*x509.Certificate) bool { return true }) }
+	revoke := func(c *returningClient) { c.agent.RefuseRevoked(usual[0].Leaf.Equal) }
 	expire := func(c *returningClient) { c.ahead = 2 * time.Hour }
+	andRenew := func(change func(*returningClient)) func(*returningClient) {
+		return func(c *returningClient) { change(c); c.conf.Certificates = renewed }
+	}
 	requireCert := func(c *returningClient) { c.reload(func(s *Stanza) { s.VerifyIncoming = true }) }
 	replaceCurve := func(c *returningClient) { c.reload(func(s *Stanza) { s.Curves = []tls.CurveID{tls.CurveP384} }) }
 	replaceCA := func(c *returningClient) { c.reload(func(s *Stanza) { s.CAPEM = otherCA.Cert }) }
@@ -88,6 +91,10 @@ func TestResumedSessions(t *testing.T) {
 		{"revoked, many CAs", manyCAs, usual, revoke, refused},
 		{"expired", ca.Cert, usual, expire, refused},
 		{"expired, many CAs", manyCAs, usual, expire, refused},
+		{"revoked and renewed", ca.Cert, usual, andRenew(revoke), fullHandshake},
+		{"revoked and renewed, many CAs", manyCAs, usual, andRenew(revoke), fullHandshake},
+		{"expired and renewed", ca.Cert, usual, andRenew(expire), fullHandshake},
+		{"expired and renewed, many CAs", manyCAs, usual, andRenew(expire), fullHandshake},
 		{"another CA", ca.Cert, usual, replaceCA, refused},
 		{"another CA, many CAs", manyCAs, usual, replaceCA, refused},
 		{"verify_incoming is turned on", ca.Cert, nil, requireCert, refused},
