@@ -192,3 +192,31 @@ func TestParkedCalls(t *testing.T) {
 		})
 	}
 }
+
+// A client may send more requests ahead than net/http reads at once. None of them is lost, and their wait holds up no other client.
+func TestParkedCallsWithManyRequestsAhead(t *testing.T) {
+	t.Parallel()
+	const clients, ahead = 40, 120 // more clients than the listener resumes at once, and more than 4 KiB of requests
+	c := newCrowded(t)
+	c.watch("1m")
+	c.await(1, 0)
+	other := *c
+	var pipelining []crowded
+	for i := range clients {
+		c.dial()
+		// Without spaces in its header, the request is longer when it is read again.
+		fmt.Fprintf(c, "GET /v1/kv/quiet?index=%d&token=%d HTTP/1.1\r\nHost:here\r\nA:b\r\n\r\n%s",
+			c.index, i, strings.Repeat("GET /v1/kv/watched HTTP/1.1\r\nHost: here\r\n\r\n", ahead))
+		c.await(1+i+1, i+1)
+		pipelining = append(pipelining, *c)
+	}
+	other.set("new")
+	other.wantCurrent()
+	c.servers.apply(setKey("quiet", []byte("changed")))
+	for _, client := range pipelining {
+		client.want(http.StatusOK, `"Key":"quiet"`)
+		for range ahead {
+			client.want(http.StatusOK, `"Key":"watched"`)
+		}
+	}
+}

@@ -39,7 +39,7 @@ type Conn struct {
 	// wait, the server gets the connection back, and reads the same request again: see parked.go.
 	listener   *limitListener // the listener that can park this connection; nil if it cannot be parked
 	replay     []byte         // the text of the parked request, which Read returns before new bytes
-	onReplayed func()         // called when the server has read all of replay, or closes the connection; may be nil
+	onReplayed func()         // called when the server reads from replay, or closes the connection; may be nil
 	resumed    Resumed        // state of the request in replay
 	lastParked time.Time      // when a request was last parked
 
@@ -61,8 +61,8 @@ func (c *Conn) Read(p []byte) (int, error) {
 		c.replay = c.replay[n:]
 		if len(c.replay) == 0 {
 			c.replay = nil
-			c.onReplayed()
 		}
+		c.onReplayed()
 		return n, nil
 	}
 	if refusal := c.headers.add(0); refusal != nil { // an earlier Read was refused: do not wait for more bytes

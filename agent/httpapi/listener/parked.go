@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -173,8 +174,8 @@ func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time, rights uint6
 		return false
 	}
 	more, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // the client may have sent the next request
-	c.replay, c.lastParked = append(p.text, more...), p.since
-	c.resumed = Resumed{Since: p.since, Deadline: deadline, Rights: rights, DoNotPark: len(more) > 0}
+	c.replay, c.lastParked = slices.Concat(p.text, more, c.replay), p.since
+	c.resumed = Resumed{Since: p.since, Deadline: deadline, Rights: rights, DoNotPark: len(c.replay) > len(p.text)}
 	parking.setDeadline(c, deadline)
 	return true
 }
