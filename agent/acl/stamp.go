@@ -26,6 +26,9 @@ func (c *Caller) StampIn(scope Scope) uint64 {
 		reportMode   = 1 << 1
 		unknownToken = 1 << 63 // flips a bit of the digest
 	)
+	if c == unrestricted { // its rights never change, so all its requests get the same stamp
+		scope = nil
+	}
 	stamp := neverZero | c.rules.digestIn(scope)<<2
 	if c.OwnNode != "" {
 		stamp ^= digest([]byte(c.OwnNode)) << 2

@@ -15,6 +15,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
+	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
 
@@ -292,6 +293,41 @@ func TestNoEditIsMissed(t *testing.T) {
 				}
 				synctest.Wait()
 			}
+		})
+	}
+}
+
+// A client waits at its view with the stamp of a read, and at the servers with that of its view. If they differed, it would never wait.
+func TestReadsAndStreamsHaveTheSameStamp(t *testing.T) {
+	for name, start := range map[string]func(*testing.T) *server.Methods{
+		"without access control": func(t *testing.T) *server.Methods {
+			e, _ := servertest.AloneWith(t, servertest.Options{Datacenter: "dc1"})
+			return e
+		},
+		"with access control": func(t *testing.T) *server.Methods {
+			d := newEditor(t, false)
+			d.setPolicy("own", rule("service", "web", "read")+rule("node", "a", "read")+rule("key", "a", "read"))
+			return d.e
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				e := start(t)
+				stream := followWeb(t, e.Data)
+				event := new(subscribe.Event)
+				for !event.EndOfSnapshot {
+					message, err := stream.Next()
+					if err == nil {
+						event, err = subscribe.DecodeEvent(message)
+					}
+					if err != nil {
+						t.Fatal(err)
+					}
+				}
+				if read := blockingReads["web health"](t, e, wire.QueryOptions{}); read.rights == 0 || read.rights != event.Rights {
+					t.Errorf("the read has the stamp %x, and the stream %x", read.rights, event.Rights)
+				}
+			})
 		})
 	}
 }
