@@ -29,9 +29,18 @@ type waiter struct {
 	entry   *resolvedCaller // a version of the token with the query's permissions in scope; only the goroutine uses it
 }
 
-// follow implements acl.Caller.Follow.
-func (e *ACLSystem) follow(entry *resolvedCaller, scope acl.Scope) (changed <-chan struct{}, stop func()) {
-	w := &waiter{scope: scope, changed: make(chan struct{}), entry: entry}
+// follow implements acl.Caller.Follow for c, which has the rights of a secret. c does not refer to the objects that it was made from,
+// because whoever keeps it would keep them in memory after a restore.
+func (e *ACLSystem) follow(secret string, c *acl.Caller, scope acl.Scope) (changed <-chan struct{}, stop func()) {
+	w := &waiter{scope: scope, changed: make(chan struct{})}
+	entry := e.callers.get(secret)
+	if entry == nil || entry.caller != c {
+		if entry, _ = e.resolve(e.cfg.State(), secret); !entry.decidesLike(c, scope) {
+			close(w.changed)
+			return w.changed, func() {}
+		}
+	}
+	w.entry = entry
 	e.waiters.add(w, e.followEdits)
 	// The goroutine sees all later edits. It may have passed one that has come since the token was resolved.
 	old, current := entry.grant, e.grantOf(e.cfg.State(), nil, entry.grant.Token, "")
@@ -39,6 +48,11 @@ func (e *ACLSystem) follow(entry *resolvedCaller, scope acl.Scope) (changed <-ch
 		e.waiters.wake(w)
 	}
 	return w.changed, func() { e.waiters.remove(w) }
+}
+
+// decidesLike reports whether r has the permissions of c in a scope. r is nil if its token cannot be resolved.
+func (r *resolvedCaller) decidesLike(c *acl.Caller, scope acl.Scope) bool {
+	return r != nil && r.caller.StampIn(scope) == c.StampIn(scope)
 }
 
 // add adds a waiter. If it is the first, add starts run.
@@ -125,13 +139,17 @@ func (e *ACLSystem) wakeAffected(s *state.Store, all []*waiter, known map[policy
 		return current
 	})
 	for _, w := range all {
+		if wasRestored := w.entry.store != s.ID(); wasRestored {
+			e.waiters.wake(w)
+			continue
+		}
 		grant := w.entry.grant
 		isTouched := slices.ContainsFunc(grant.Policies, func(p *wire.ACLPolicy) bool { return editOf(p)(w.scope) }) ||
 			slices.ContainsFunc(grant.Roles, wasWritten) || slices.ContainsFunc(grant.Missing, hasArrived)
 		if !isTouched {
 			continue
 		}
-		if current := resolveAgain(w.entry); current != nil && current.caller.StampIn(w.scope) == w.entry.caller.StampIn(w.scope) {
+		if current := resolveAgain(w.entry); current.decidesLike(w.entry.caller, w.scope) {
 			w.entry = current
 		} else {
 			e.waiters.wake(w)

@@ -138,7 +138,7 @@ func (e *ACLSystem) resolve(s *state.Store, secret string) (*resolvedCaller, err
 		return nil, err
 	}
 	entry := &resolvedCaller{caller: c, grant: grant, store: s.ID(), watches: ws, changed: append(ws.Channels(), links.Channels()...)}
-	c.Follow = func(scope acl.Scope) (<-chan struct{}, func()) { return e.follow(entry, scope) }
+	c.Follow = func(scope acl.Scope) (<-chan struct{}, func()) { return e.follow(secret, c, scope) }
 	if token.ExpirationTime != nil {
 		entry.expires, c.Until = *token.ExpirationTime, *token.ExpirationTime
 	}
@@ -370,6 +370,17 @@ func (c *callerCache) put(secret string, r *resolvedCaller) {
 	}
 }
 
+// dropReplaced removes the entries of all stores but the current one. They would keep objects of a replaced store in memory.
+func (c *callerCache) dropReplaced(current uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for secret, r := range c.known {
+		if r.store != current && r.store != noStore {
+			c.dropLocked(secret)
+		}
+	}
+}
+
 // dropLocked removes a token. If the token was used, it is remembered for takeUsed.
 func (c *callerCache) dropLocked(secret string) {
 	old := c.known[secret]
@@ -385,4 +396,4 @@ func (c *callerCache) dropLocked(secret string) {
 }
 
 // bytes estimates the memory that r takes besides the rules.
-func (r *resolvedCaller) bytes() int { return 768 + 32*len(r.changed) }
+func (r *resolvedCaller) bytes() int { return 896 + 40*len(r.changed) }

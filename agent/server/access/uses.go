@@ -35,7 +35,8 @@ const (
 	lastUsesTimeout = time.Second
 )
 
-// FollowTokenUses periodically reports to the leader which tokens were used on this server, until ctx ends.
+// FollowTokenUses periodically reports to the leader which tokens were used on this server, until ctx ends. It also empties the
+// token cache after a restore.
 func (e *ACLSystem) FollowTokenUses(ctx context.Context) error {
 	if !e.Enabled() {
 		return nil
@@ -43,9 +44,12 @@ func (e *ACLSystem) FollowTokenUses(ctx context.Context) error {
 	tick := time.NewTicker(reportUsesInterval)
 	defer tick.Stop()
 	for {
+		store := e.cfg.State()
+		e.callers.dropReplaced(store.ID())
 		select {
 		case <-ctx.Done():
 			return nil
+		case <-store.AbandonCh():
 		case <-tick.C:
 			e.reportTokenUses(ctx)
 		}
