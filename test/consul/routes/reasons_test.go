@@ -60,6 +60,8 @@ var reasons = []consul.Reason{
 	{Request: withoutRights + `PUT /v1/session/destroy/` + noID, Lictor: denied, Why: "for an object that does not exist, the caller needs a right of its kind"},
 	{Request: withoutRights + `GET /v1/query/\S+/execute.*`, Consul: `"200 .*Nodes:\[\].*`, Lictor: `.*Query not found"`, Why: "Lictor does not tell that a query exists"},
 	{Request: withoutRights + `PUT /v1/txn .*"get".*`, Where: `status|body.Errors.*`, Why: "a transaction does not tell whether a hidden object exists"},
+	{Request: withoutRights + `GET /v1/catalog/services` + with(`node-meta=rack:r2`), Where: `body.db`, Lictor: consul.Absent,
+		Why: "a list of services does not reveal the metadata of a hidden node"},
 	{Request: withoutRights + `GET /v1/acl/(token/self|auth-method/.*)`, Where: `body.(SecretID|Config.ServiceAccountJWT)`, Lictor: `"<hidden>"`,
 		Why: "a caller gets no secret that would give it more rights"},
 	{Request: lictorServer + `GET /v1/acl/(auth-method/|\S+authmethod=)FULL`, Why: "the names of auth methods are case-sensitive"},
