@@ -41,7 +41,7 @@ func compareJSONTypes(t *testing.T, old, today *release) {
 type structs map[string]facts
 
 // jsonFolders have the code that encodes and decodes the JSON of the HTTP API and of the commands.
-var jsonFolders = []string{"lictor/agent/httpapi", "lictor/agent/encryption", "lictor/command", "lictor/rpc/wire"}
+var jsonFolders = []string{"lictor/agent/httpapi", "lictor/agent/encryption", "lictor/command", "lictor/internal/apijson", "lictor/rpc/wire"}
 
 // allTypes returns all structs that the code in jsonFolders uses. Today's code may reach an encoder in another way than the older one.
 func allTypes(r *release) structs {
