@@ -28,6 +28,7 @@ const unnoticed = ""
 // rowOfReason has, for the beginning of each reason in test/consul, words of the row that explains it.
 var rowOfReason = map[string]string{
 	// The HTTP API.
+	"a list of services does not reveal":               "`node:read` for a node of the service",
 	"an agent says more about itself":                  "more about the agent",
 	"a decision names the rule":                        "the rule in a decision",
 	"no cache may keep a private key":                  "no cache may keep a private key",
